@@ -39,7 +39,7 @@
 //! | Add a backend | [`backend`] | |
 //!
 //! The rest is plumbing, which applications rarely name: the futures [`Acquire`], [`TryAcquire`] and
-//! [`AcquireAll`], and [`BootInstant`], [`Token`], [`Reading`] and [`Work`]. Each backend's module and
+//! [`AcquireAll`], and [`BootInstant`], [`Token`], [`ClockSample`] and [`OperationCounter`]. Each backend's module and
 //! client type are needed only to build a client without a URL.
 //!
 //! # Features
@@ -103,12 +103,12 @@ pub use lockkit_core::fencing;
 #[cfg(feature = "tower")]
 pub use lockkit_core::tower;
 pub use lockkit_core::{
-    Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
-    CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
-    Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
+    Acquire, AcquireAll, BootInstant, Capabilities, Capability, ClockSample, Consistency,
+    Credentials, CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event,
+    EventKind, Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
     Interrupted, JobOutcome, JobState, JobStatus, Key, LeaseKind, LockExt, LossReason, Lost,
-    Member, Memory, Mode, Names, NotAcquired, Observer, Owner, Page, Reading, Request, Require,
-    Result, Server, Settings, Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
+    Member, Memory, Mode, Names, NotAcquired, Observer, OperationCounter, Owner, Page, Request,
+    Require, Result, Server, Settings, Subject, Subscriber, Token, TryAcquire, Wait, Which, all,
 };
 #[cfg(feature = "schedule")]
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};

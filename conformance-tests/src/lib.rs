@@ -50,7 +50,7 @@
 //!
 //! | Environment variable | Effect |
 //! | --- | --- |
-//! | `LOCKKIT_URL_<NAME>` | Runs the backend `<NAME>` (upper case, `_` for `-`) against an external server. The suite then starts no servers and injects no server faults. `{space}` and `{dir}` are replaced by a unique name and directory for each case; if the URL has neither, [`Subject::gap`] is appended |
+//! | `LOCKKIT_URL_<NAME>` | Runs the backend `<NAME>` (upper case, `_` for `-`) against an external server. The suite then starts no servers and injects no server faults. `{space}` and `{dir}` are replaced by a unique name and directory for each case; if the URL has neither, [`Subject::placeholder`] is appended |
 //! | `LOCKKIT_MYSQLD` | The path of a MySQL `mysqld` to use instead of MariaDB |
 //! | `LOCKKIT_ZOOKEEPER_CLASSPATH` | The `java -cp` class path of a ZooKeeper server to use instead of Debian's. Other servers are found through `PATH` |
 //! | `LOCKKIT_TIMING` | Makes the run a timing run, which enforces the [latency bounds](is_on_time). Use an idle machine |
@@ -86,16 +86,16 @@ pub mod tls_checks;
 mod util;
 
 pub use async_trait::async_trait;
-pub use cases::case::{Case, Need};
+pub use cases::case::{Case, Requirement};
 pub use fixture::context::Test;
 #[doc(hidden)]
 pub use fixture::eventually::{Limit, eventually};
-pub use fixture::nested::do_not_nest;
+pub use fixture::nested::assert_not_reentrant;
 pub use fixture::simulated::Simulated;
-pub use fixture::subject::{Midway, Subject};
+pub use fixture::subject::{MidRunFault, Subject};
 pub use runner::plan::Plan;
 pub use runner::runs_table::table_matches_registry;
 pub use runner::{main, main_with_filter, main_with_plan};
 pub use util::isolation::passed_in_own_process;
 pub use util::latency::is_on_time;
-pub use util::stall::stood_still;
+pub use util::stall::stall_time;

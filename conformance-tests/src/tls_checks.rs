@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Renewal, Stage};
 
-use crate::servers::{Certificates, Cut, Framing, Proxy};
+use crate::servers::{Certificates, Disconnect, Framing, Proxy};
 
 /// Returns the file that holds the system's root certificates, for the test to fill.
 ///
@@ -87,7 +87,8 @@ pub async fn check_tls_files<L: DistributedLock>(
 /// Returns the URL parameters `tls_ca`, `tls_cert` and `tls_key` for a client of `certificates`.
 #[must_use]
 pub fn url_parameters(certificates: &Certificates) -> String {
-    let (ca, (cert, key)) = (certificates.authority(), certificates.client());
+    let ca = certificates.authority();
+    let (cert, key) = certificates.client();
     format!("tls_ca={}&tls_cert={}&tls_key={}", ca.display(), cert.display(), key.display())
 }
 
@@ -111,7 +112,8 @@ pub async fn check_rewritten_files<L: DistributedLock>(
     let read = |files| paths(files).map(|path| fs::read(path).expect("read the file"));
     let dir = tempfile::tempdir().expect("failed to create a directory");
     let files = Certificates::make(dir.path()).expect("failed to create unrelated certificates");
-    let (valid, unrelated) = (read(certificates), read(&files));
+    let valid = read(certificates);
+    let unrelated = read(&files);
     let restore = || {
         for (path, contents) in paths(&files).iter().zip(&valid) {
             fs::write(path, contents).expect("restore the file");
@@ -139,7 +141,7 @@ pub async fn check_rewritten_files<L: DistributedLock>(
             let problem = format!("cannot connect while {} is {state}", path.display());
             connects(&new, &problem).await;
             if index == 1 && contents == Some(&unrelated[1]) {
-                proxy.cut(Cut::Reset);
+                proxy.disconnect(Disconnect::Reset);
                 connects(&rotated, &format!("after a rotation, {problem}")).await;
             }
             restore();

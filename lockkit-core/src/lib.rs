@@ -37,8 +37,6 @@ mod driver;
 mod events;
 mod ext;
 pub mod fencing;
-#[doc(hidden)]
-pub mod internal;
 mod machine;
 mod memory;
 mod runtime;
@@ -70,10 +68,10 @@ pub use crate::ext::{
 pub use crate::ext::{Occurrence, Schedule, ScheduleOutcome};
 pub use crate::machine::admission::Priority;
 pub use crate::memory::Memory;
-pub use crate::runtime::{PerRuntime, on_lock_thread, runs_tasks, until_taken_over};
+pub use crate::runtime::{PerRuntime, on_background_runtime, runs_tasks, until_handed_off};
 pub use crate::types::{
-    BootInstant, Capabilities, Capability, Clock, Consistency, Cursor, Error, Event, EventKind,
-    Failover, Failure, Fencing, Holder, Key, LeaseKind, LossReason, Lost, Member, Mode,
-    NotAcquired, Owner, Page, Prefix, Reading, Released, Request, Result, Server, Stage, Subject,
-    Token, Wait, Which, Work, encoding, listing,
+    BootInstant, Capabilities, Capability, Clock, ClockSample, Consistency, Cursor, Error, Event,
+    EventKind, Failover, Failure, Fencing, Holder, Key, LeaseKind, LossReason, Lost, Member, Mode,
+    NotAcquired, OperationCounter, Owner, Page, Prefix, Released, Request, Result, Server, Stage,
+    Subject, Token, Wait, Which, encoding, listing,
 };

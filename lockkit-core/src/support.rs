@@ -1,25 +1,32 @@
 //! Building blocks for backends and the command-line tool. Applications do not need them.
 
-pub use crate::api::read_watermarks;
+pub use crate::api::{
+    GracePeriod, Hint, SHORT_GRACE_PERIOD, possible_data_loss, read_watermarks,
+    record_fence_offset, schedule_offset_check,
+};
 pub use crate::backend::{
-    BackendError, ClaimPool, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch,
-    RenewalBatcher, RenewalOps, check_watermark, keep_connected, race, rejected,
+    BackendError, Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ClaimPool,
+    ConnectionSlot, Disconnect, ErrorClass, Identity, Incarnation, Listener, Liveness, OnDemand,
+    Outcome, Pending, Reconnect, RenewBatch, RenewalBatcher, RenewalOps, Sighting, Survives,
+    check_watermark, keep_connected, race, rejected, step_by_step,
 };
+pub use crate::driver::QueuedRequest;
 pub use crate::ext::job::JobRun;
-pub use crate::ext::job::record::copy_job_records;
-pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
-pub use crate::util::{Backoff, Mutex, jitter, redact, redact_path};
-
-// Releases up to 0.1.4 have these items here.
 #[cfg(feature = "schedule")]
-#[doc(hidden)]
-pub use crate::internal::latest_occurrence;
-#[doc(hidden)]
-pub use crate::internal::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Check, ConnectionSlot,
-    Consequence, Finding, Hint, Level, Liveness, MAX_FILE_MIB, Pending, QueuedRequest, Rank,
-    RequestQueue, Status, check_file_size, fnv1a, job_status, read_file, read_in_order,
-    record_fence_offset, rounded, schedule_offset_check, step_by_step,
+pub use crate::ext::job::calendar::latest_occurrence;
+pub use crate::ext::job::record::copy_job_records;
+pub use crate::ext::job::status::job_status;
+pub use crate::machine::admission::{Rank, RequestQueue};
+pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
+#[cfg(feature = "tls")]
+pub use crate::tls;
+pub use crate::types::{Check, Consequence, DataLoss, Finding, Level, Status};
+pub use crate::util::{
+    Backoff, MAX_FILE_MIB, Mutex, check_file_size, fnv1a, jitter, may_be_secret, read_file,
+    read_in_order, redact, redact_path, rounded,
 };
-#[doc(hidden)]
-pub use crate::{Deadline, Priority, Watched};
+
+/// The hash slots of Redis Cluster.
+pub mod redis_slot {
+    pub use crate::fencing::redis_slot::{SLOTS, of, tag_for, tag_in};
+}

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use etcd_client::{Txn, TxnOp, TxnOpResponse};
 use lockkit_core::Deadline;
-use lockkit_core::internal::{Batch, BatchKind, Batched, BatchedBy};
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Outcome};
 
 use crate::client::{CallError, Endpoints, Response};
 use crate::error::{BackendError, Code, missing_field};

@@ -147,7 +147,7 @@ fn capabilities(names: Option<Names>) -> Capabilities {
     capabilities.forced_release = true;
     capabilities.push = true;
     capabilities.detach = true;
-    capabilities.least_version = Some("3.4");
+    capabilities.min_version = Some("3.4");
     capabilities
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::Batcher;
+use lockkit_core::support::Batcher;
 use lockkit_core::{Core, Key, Names, Prefix, Result};
 
 use crate::batch::ExclusiveBatch;

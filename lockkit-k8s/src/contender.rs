@@ -80,7 +80,8 @@ impl K8sContender {
         fence: Option<u64>,
         budget: Budget,
     ) -> K8sResult<Option<(u64, Lease)>> {
-        let ((wall_clock, created), sent) = (self.created, BootInstant::now());
+        let (wall_clock, created) = self.created;
+        let sent = BootInstant::now();
         let now = wall_clock.checked_add(sent.since(created)).unwrap_or(wall_clock);
         let label = self.claim.label.as_deref().map(str::to_owned);
         let next =

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::Method;
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use lockkit_core::{Core, Key};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};

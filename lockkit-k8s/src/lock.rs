@@ -127,7 +127,7 @@ fn capabilities() -> Capabilities {
     capabilities.forced_release = true;
     capabilities.push = true;
     capabilities.detach = true;
-    capabilities.least_version = Some("1.33");
+    capabilities.min_version = Some("1.33");
     capabilities
 }
 

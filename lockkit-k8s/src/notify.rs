@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use kube::client::Body;
-use lockkit_core::internal::{Listener, OnDemand};
-use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
+use lockkit_core::support::{
+    Backoff, Disconnect, Listener, Mutex, OnDemand, Reconnect, keep_connected,
+};
 use lockkit_core::{Bell, Wake};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};

@@ -8,7 +8,7 @@ use lockkit_core::{DistributedLock, Error, LockExt, Request, Result};
 use tokio::task::JoinSet;
 
 use crate::hot_key::{Contention, hold_for};
-use crate::witness::Witness;
+use crate::witness::ExclusionChecker;
 use crate::workload::task_failed;
 
 /// Bounds the memory of a run, and the length of the queue in the store.
@@ -18,7 +18,6 @@ const MAX_PENDING: usize = 10_000;
 ///
 /// The clients of a [`HotKey`](crate::HotKey) wait for a grant before their next request, so their
 /// queue stays short. Here it grows until its oldest waiters are about to time out.
-#[doc(alias = "OpenLoop")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FlashSale {
@@ -92,7 +91,7 @@ impl FlashSale {
         let sale = Arc::new(Sale {
             request: request.timeout(self.timeout),
             hold: self.hold,
-            checker: Witness::default(),
+            checker: ExclusionChecker::default(),
             start: Instant::now(),
         });
 
@@ -129,7 +128,7 @@ impl FlashSale {
 struct Sale {
     request: Request,
     hold: Duration,
-    checker: Witness,
+    checker: ExclusionChecker,
     start: Instant,
 }
 
@@ -200,7 +199,7 @@ mod tests {
     use lockkit_core::Memory;
 
     use super::*;
-    use crate::Faults;
+    use crate::Violations;
 
     const KEY: &str = "sale";
     const TIME: Duration = Duration::from_millis(500);
@@ -238,7 +237,7 @@ mod tests {
         let clients = [(); 2].map(|()| Arc::new(store.another_client()) as _);
         let results = SALE.run(&clients, Request::new(KEY), TIME).await.unwrap();
 
-        assert_eq!(results.faults, Faults::default());
+        assert_eq!(results.faults, Violations::default());
         assert!((1..=25).contains(&results.grants()), "{results:?}");
         assert!(results.timeouts > 0, "{results:?}");
     }

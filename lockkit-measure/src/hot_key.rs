@@ -7,7 +7,7 @@ use lockkit_core::{DistributedLock, Error, LockExt, Request, Result};
 use tokio::task::JoinSet;
 
 use crate::median::fairness;
-use crate::witness::{Faults, Witness};
+use crate::witness::{ExclusionChecker, Violations};
 use crate::workload::task_failed;
 
 const KEY: &str = "measure:hot";
@@ -37,7 +37,7 @@ pub struct Contention {
     /// The duration of the measurement.
     pub took: Duration,
     /// The safety violations observed.
-    pub faults: Faults,
+    pub faults: Violations,
 }
 
 /// One client's part of a [`Contention`].
@@ -70,7 +70,8 @@ impl HotKey {
         clients: &[Arc<dyn DistributedLock>],
         time: Duration,
     ) -> Result<Contention> {
-        let (start, checker) = (Instant::now(), Arc::new(Witness::default()));
+        let start = Instant::now();
+        let checker = Arc::new(ExclusionChecker::default());
         let mut tasks = JoinSet::new();
         for (index, client) in clients.iter().enumerate() {
             let cycles = self.run_client(Arc::clone(client), Arc::clone(&checker), start + time);
@@ -95,7 +96,7 @@ impl HotKey {
     async fn run_client(
         self,
         client: Arc<dyn DistributedLock>,
-        checker: Arc<Witness>,
+        checker: Arc<ExclusionChecker>,
         deadline: Instant,
     ) -> Result<ClientResults> {
         let mut results = ClientResults::default();
@@ -161,7 +162,7 @@ mod tests {
         let store = Memory::new();
         let clients = [(); 3].map(|()| Arc::new(store.another_client()) as _);
         let results = HotKey::default().run(&clients, TIME).await.unwrap();
-        assert_eq!((results.timeouts, results.faults), (0, Faults::default()));
+        assert_eq!((results.timeouts, results.faults), (0, Violations::default()));
         assert!(results.shares.iter().all(|share| *share > 0), "{results:?}");
         assert!(results.rate() <= 200.0, "the key was not held for 5 ms: {results:?}");
     }

@@ -5,7 +5,7 @@
 //! *cycle* is one acquire followed by its release. [`HotKey`] measures whether clients starve, and
 //! [`FlashSale`] whether a key is still granted while more requests arrive than it can serve.
 //!
-//! Workloads also check safety: a [`Witness`] counts overlapping holders and fencing tokens that
+//! Workloads also check safety: a [`ExclusionChecker`] counts overlapping holders and fencing tokens that
 //! fail to increase.
 
 mod flash_sale;
@@ -28,6 +28,6 @@ pub use flash_sale::FlashSale;
 pub use hdrhistogram::Histogram;
 pub use hot_key::{Contention, HotKey};
 pub use median::{Median, fairness};
-pub use round::{Round, Tally};
-pub use witness::{Faults, Witness, Witnesses};
+pub use round::{Round, TaskLatencies};
+pub use witness::{ExclusionChecker, ExclusionCheckers, Violations};
 pub use workload::Workload;

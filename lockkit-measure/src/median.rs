@@ -7,8 +7,7 @@ pub struct Median {
     pub value: f64,
     /// The margin of error: two standard errors, estimated from the spread of the samples. This
     /// approximates a 95% confidence interval under constant machine load.
-    #[doc(alias = "margin_of_error")]
-    pub noise: f64,
+    pub margin_of_error: f64,
 }
 
 /// For a normal distribution, 1.4826 converts the median absolute deviation (MAD) to a standard
@@ -22,7 +21,7 @@ impl Median {
         let value = median(numbers.clone())?;
         let mad = median(numbers.iter().map(|number| (number - value).abs()).collect())?;
         let noise = 2.0 * MAD_TO_STANDARD_ERROR * mad / (numbers.len() as f64).sqrt();
-        Some(Self { value, noise })
+        Some(Self { value, margin_of_error: noise })
     }
 }
 
@@ -52,13 +51,15 @@ mod tests {
         let median = Median::of([1.0, 2.0, 3.0, 1000.0, f64::NAN]).unwrap();
         assert_eq!(median.value, 2.5);
         assert_eq!(Median::of([f64::INFINITY]), None);
-        assert_eq!(Median::of([7.0]).unwrap(), Median { value: 7.0, noise: 0.0 });
+        assert_eq!(Median::of([7.0]).unwrap(), Median { value: 7.0, margin_of_error: 0.0 });
     }
 
     #[test]
     fn more_rounds_reduce_the_margin_of_error() {
         let noise = |rounds: usize| {
-            Median::of((0..rounds).map(|round| 1.0 + (round % 5) as f64 / 10.0)).unwrap().noise
+            Median::of((0..rounds).map(|round| 1.0 + (round % 5) as f64 / 10.0))
+                .unwrap()
+                .margin_of_error
         };
         assert!(noise(10) > 1.9 * noise(40), "{} {}", noise(10), noise(40));
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use lockkit_core::{Error, Result};
 
-use crate::witness::Faults;
+use crate::witness::Violations;
 
 /// Upper bound of the histograms, well above the acquire timeout.
 const MAX_LATENCY: Duration = Duration::from_secs(120);
@@ -21,15 +21,14 @@ fn nanos(time: Duration) -> u64 {
 }
 
 /// The latency histograms of one task in one round.
-#[doc(alias = "TaskLatencies")]
 #[derive(Debug, Clone)]
-pub struct Tally {
+pub struct TaskLatencies {
     acquires: Histogram<u64>,
     releases: Histogram<u64>,
     cycles: Histogram<u64>,
 }
 
-impl Tally {
+impl TaskLatencies {
     /// Creates empty histograms.
     ///
     /// # Errors
@@ -63,7 +62,7 @@ pub struct Round {
     /// The duration of the round.
     pub took: Duration,
     /// The safety violations observed.
-    pub faults: Faults,
+    pub faults: Violations,
 }
 
 impl Round {
@@ -71,8 +70,10 @@ impl Round {
     ///
     /// # Errors
     /// Fails only if the built-in histogram bounds are invalid, which would be a bug.
-    pub fn new(tallies: &[Tally], took: Duration, faults: Faults) -> Result<Self> {
-        let (mut acquires, mut releases, mut cycles) = (histogram()?, histogram()?, histogram()?);
+    pub fn new(tallies: &[TaskLatencies], took: Duration, faults: Violations) -> Result<Self> {
+        let mut acquires = histogram()?;
+        let mut releases = histogram()?;
+        let mut cycles = histogram()?;
         for tally in tallies {
             acquires += &tally.acquires;
             releases += &tally.releases;

@@ -204,7 +204,9 @@ impl Timeline {
         let step = steps.into_iter().find(|step| millis / u128::from(*step) <= MAX_TICKS);
         let Some(step) = step.map(Duration::from_millis) else { return Ok(()) };
         for at in (0..).map(|n| step * n).take_while(|at| *at <= self.duration) {
-            let (x, seconds, y) = (self.x(at), at.as_millis() as f64 / 1000.0, bottom + 14);
+            let x = self.x(at);
+            let seconds = at.as_millis() as f64 / 1000.0;
+            let y = bottom + 14;
             let anchor = match x {
                 ..10.0 => "start",
                 90.0.. => "end",
@@ -225,9 +227,11 @@ impl Timeline {
         top: usize,
         bottom: usize,
     ) -> fmt::Result {
-        let (extent, label) = (self.extent(fault.from, fault.until), Escaped(&fault.label));
+        let extent = self.extent(fault.from, fault.until);
+        let label = Escaped(&fault.label);
         // The label extends toward the side with more room.
-        let (from, until) = (self.x(fault.from), self.x(fault.until));
+        let from = self.x(fault.from);
+        let until = self.x(fault.until);
         let (x, dx, anchor) =
             if from <= 100.0 - until { (from, 4, "start") } else { (until, -4, "end") };
         writeln!(
@@ -315,7 +319,8 @@ mod tests {
     use super::*;
 
     fn timeline(text: &str, duration: Duration) -> Timeline {
-        let (from, until) = (Duration::from_secs(5), Duration::from_secs(20));
+        let from = Duration::from_secs(5);
+        let until = Duration::from_secs(20);
         let text = || text.to_owned();
         Timeline {
             title: text(),

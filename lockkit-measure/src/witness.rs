@@ -7,26 +7,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 ///
 /// Each holder calls [`enter`](Self::enter) after acquiring and [`leave`](Self::leave) before
 /// releasing.
-#[doc(alias = "ExclusionChecker")]
 #[derive(Debug, Default)]
-pub struct Witness {
+pub struct ExclusionChecker {
     held: AtomicBool,
     fence: AtomicU64,
     overlaps: AtomicU64,
     disorders: AtomicU64,
 }
 
-/// The safety violations counted by a [`Witness`].
-#[doc(alias = "Violations")]
+/// The safety violations counted by a [`ExclusionChecker`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Faults {
+pub struct Violations {
     /// The number of grants made while another holder had the key.
     pub overlaps: u64,
     /// The number of fencing tokens that were not greater than all earlier ones.
     pub disorders: u64,
 }
 
-impl Witness {
+impl ExclusionChecker {
     /// Records a grant, with its fencing token if the backend provides one.
     pub fn enter(&self, fence: Option<u64>) {
         if self.held.swap(true, Ordering::AcqRel) {
@@ -45,8 +43,8 @@ impl Witness {
     }
 
     /// Returns the violation counts and resets them.
-    pub fn faults(&self) -> Faults {
-        Faults {
+    pub fn faults(&self) -> Violations {
+        Violations {
             overlaps: self.overlaps.swap(0, Ordering::Relaxed),
             disorders: self.disorders.swap(0, Ordering::Relaxed),
         }
@@ -56,14 +54,12 @@ impl Witness {
 /// The mutual-exclusion checkers of a workload, one per key.
 ///
 /// Reuse them for all rounds on one store to detect fencing tokens that decrease between rounds.
-#[doc(alias = "ExclusionCheckers")]
 #[derive(Debug, Default)]
-pub struct Witnesses(Vec<Arc<Witness>>);
+pub struct ExclusionCheckers(Vec<Arc<ExclusionChecker>>);
 
-impl Witnesses {
+impl ExclusionCheckers {
     /// Returns the checker for the key with index `key`, creating it if necessary.
-    #[doc(alias = "for_key")]
-    pub fn beside(&mut self, key: usize) -> Arc<Witness> {
+    pub fn for_key(&mut self, key: usize) -> Arc<ExclusionChecker> {
         if self.0.len() <= key {
             self.0.resize_with(key + 1, Arc::default);
         }
@@ -71,14 +67,14 @@ impl Witnesses {
     }
 
     /// Returns the violation counts summed over all keys, and resets them.
-    pub fn faults(&self) -> Faults {
-        let mut all = Faults::default();
+    pub fn faults(&self) -> Violations {
+        let mut all = Violations::default();
         self.0.iter().for_each(|witness| all += witness.faults());
         all
     }
 }
 
-impl std::ops::AddAssign for Faults {
+impl std::ops::AddAssign for Violations {
     fn add_assign(&mut self, other: Self) {
         self.overlaps += other.overlaps;
         self.disorders += other.disorders;
@@ -91,15 +87,15 @@ mod tests {
 
     #[test]
     fn detects_overlaps_and_stale_fencing_tokens() {
-        let witness = Witness::default();
+        let witness = ExclusionChecker::default();
         for fence in [Some(3), Some(4), None] {
             witness.enter(fence);
             witness.leave();
         }
-        assert_eq!(witness.faults(), Faults::default());
+        assert_eq!(witness.faults(), Violations::default());
         witness.enter(Some(4));
-        assert_eq!(witness.faults(), Faults { overlaps: 0, disorders: 1 });
+        assert_eq!(witness.faults(), Violations { overlaps: 0, disorders: 1 });
         witness.enter(Some(5));
-        assert_eq!(witness.faults(), Faults { overlaps: 1, disorders: 0 });
+        assert_eq!(witness.faults(), Violations { overlaps: 1, disorders: 0 });
     }
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use lockkit_core::{DistributedLock, Error, LockExt, Request, Result};
 use tokio::task::{JoinError, JoinSet};
 
-use crate::round::{Round, Tally};
-use crate::witness::{Faults, Witness, Witnesses};
+use crate::round::{Round, TaskLatencies};
+use crate::witness::{ExclusionChecker, ExclusionCheckers, Violations};
 
 /// A number of tasks that each acquire and release in a loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,10 +68,10 @@ impl Workload {
         self,
         clients: &[Arc<dyn DistributedLock>],
         time: Duration,
-        witnesses: &mut Witnesses,
+        witnesses: &mut ExclusionCheckers,
     ) -> Result<Round> {
         let one_key = matches!(self, Self::Contended { .. });
-        let witness_for = |task| witnesses.beside(if one_key { 0 } else { task });
+        let witness_for = |task| witnesses.for_key(if one_key { 0 } else { task });
         let all: Vec<_> = (0..self.tasks()).map(witness_for).collect();
         let mut round = self
             .run(time, |task, deadline| {
@@ -94,7 +94,7 @@ impl Workload {
     /// Cancel-safe: dropping the future aborts the tasks.
     pub async fn run<F>(self, time: Duration, work: impl Fn(usize, Instant) -> F) -> Result<Round>
     where
-        F: Future<Output = Result<Tally>> + Send + 'static,
+        F: Future<Output = Result<TaskLatencies>> + Send + 'static,
     {
         let start = Instant::now();
         let mut tasks = JoinSet::new();
@@ -102,22 +102,22 @@ impl Workload {
             let work = work(task, start + time);
             tasks.spawn(async move { (task, work.await) });
         }
-        let mut tallies = vec![Tally::new()?; self.tasks()];
+        let mut tallies = vec![TaskLatencies::new()?; self.tasks()];
         while let Some(ended) = tasks.join_next().await {
             let (task, tally) = ended.map_err(task_failed)?;
             tallies[task] = tally?;
         }
-        Round::new(&tallies, start.elapsed(), Faults::default())
+        Round::new(&tallies, start.elapsed(), Violations::default())
     }
 
     async fn run_cycles(
         self,
         lock: Arc<dyn DistributedLock>,
         request: Request,
-        witness: Arc<Witness>,
+        witness: Arc<ExclusionChecker>,
         deadline: Instant,
-    ) -> Result<Tally> {
-        let mut tally = Tally::new()?;
+    ) -> Result<TaskLatencies> {
+        let mut tally = TaskLatencies::new()?;
         // Runs at least once, because an empty round would report a cost of zero.
         loop {
             let start = Instant::now();
@@ -153,9 +153,9 @@ mod tests {
         let workloads = [Workload::Uncontended { tasks: 3 }, Workload::Contended { tasks: 3 }];
         for workload in workloads {
             let store = [Arc::clone(&store)];
-            let round = workload.on_lock(&store, TIME, &mut Witnesses::default()).await;
+            let round = workload.on_lock(&store, TIME, &mut ExclusionCheckers::default()).await;
             let round = round.unwrap();
-            assert_eq!(round.faults, Faults::default());
+            assert_eq!(round.faults, Violations::default());
             assert_eq!(round.shares.iter().sum::<u64>(), round.cycles.len());
             assert!(round.shares.iter().all(|share| *share > 0), "{:?}", round.shares);
         }
@@ -165,7 +165,8 @@ mod tests {
     #[tokio::test]
     async fn every_task_completes_a_cycle_even_after_the_deadline() {
         let store: [Arc<dyn DistributedLock>; 1] = [Arc::new(Memory::new())];
-        let (workload, mut witnesses) = (Workload::Uncontended { tasks: 2 }, Witnesses::default());
+        let workload = Workload::Uncontended { tasks: 2 };
+        let mut witnesses = ExclusionCheckers::default();
         let round = workload.on_lock(&store, Duration::ZERO, &mut witnesses).await.unwrap();
         assert_eq!(round.shares, [1, 1]);
     }
@@ -177,7 +178,7 @@ mod tests {
         let stores: [Arc<dyn DistributedLock>; 2] =
             [Arc::new(Memory::new()), Arc::new(Memory::new())];
         let workload = Workload::Contended { tasks: 4 };
-        let mut witnesses = Witnesses::default();
+        let mut witnesses = ExclusionCheckers::default();
         let round = workload.on_lock(&stores, Duration::ZERO, &mut witnesses).await.unwrap();
         assert!(round.faults.overlaps > 0 && round.faults.disorders > 0, "{:?}", round.faults);
     }
@@ -185,7 +186,8 @@ mod tests {
     /// A new store for each round simulates a restart that loses the fencing counter.
     #[tokio::test]
     async fn detects_fencing_token_reset_between_rounds() {
-        let (workload, mut witnesses) = (Workload::Contended { tasks: 1 }, Witnesses::default());
+        let workload = Workload::Contended { tasks: 1 };
+        let mut witnesses = ExclusionCheckers::default();
         for expected in [false, true] {
             let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());
             let round = workload.on_lock(&[store], Duration::ZERO, &mut witnesses).await.unwrap();

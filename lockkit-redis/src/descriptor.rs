@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::internal::Hint;
+use lockkit_core::support::Hint;
 use lockkit_core::url::{ConnectUrl, Connections, Protection};
 use lockkit_core::{Descriptor, Result};
 

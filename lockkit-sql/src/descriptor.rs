@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::internal::Hint;
+use lockkit_core::support::Hint;
 use lockkit_core::url::Params;
 use lockkit_core::{Descriptor, Result, fencing};
 
@@ -85,9 +85,10 @@ fn schema(
     watermarks: Statements,
     fences: &str,
 ) -> Result<String> {
-    let (strategy, table) = (Strategy::read(params)?, params.text("table")?);
-    let (locks, watermarks) =
-        (locks(strategy, table.as_deref())?, watermarks(strategy, table.as_deref())?);
+    let strategy = Strategy::read(params)?;
+    let table = params.text("table")?;
+    let locks = locks(strategy, table.as_deref())?;
+    let watermarks = watermarks(strategy, table.as_deref())?;
     Ok(format!(
         "{locks}\n-- For scheduled jobs, and for a migration between stores.\n{watermarks}\n\
          -- For fencing checks and locks in your transactions, in the database of the protected data.\n\

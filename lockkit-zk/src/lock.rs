@@ -127,7 +127,8 @@ impl DistributedLock for ZkLock {
     }
 
     fn bare(&self, key: Key) -> Bare {
-        let (lock, runtime) = (self.store.lock_path(&key), Handle::try_current().ok());
+        let lock = self.store.lock_path(&key);
+        let runtime = Handle::try_current().ok();
         let store = Arc::clone(&self.store);
         Bare::new(self.core(), async move { baseline::cycle(store, lock?, runtime).await })
     }
@@ -137,7 +138,8 @@ impl DistributedLock for ZkLock {
     }
 
     async fn disconnect(&self) {
-        let (store, timeout) = (Arc::clone(&self.store), self.core().op_timeout());
+        let store = Arc::clone(&self.store);
+        let timeout = self.core().op_timeout();
         let closed = self.store.sessions.close();
         // The process may exit next, so wait for the servers to acknowledge the close.
         let close = async move {
@@ -167,6 +169,6 @@ fn capabilities() -> Capabilities {
     capabilities.inspection = true;
     capabilities.forced_release = true;
     capabilities.push = true;
-    capabilities.least_version = Some("3.5");
+    capabilities.min_version = Some("3.5");
     capabilities
 }

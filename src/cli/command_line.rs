@@ -2,7 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use lockkit_core::url::{months_warning, shown};
+use lockkit_core::url::{months_warning, redact_input};
 
 use crate::cli::commands::compare::args::CompareArgs;
 use crate::cli::commands::doctor::args::DoctorArgs;
@@ -71,7 +71,7 @@ pub(crate) fn parse() -> Result<Command, Exit> {
             // clap suggests passing an unknown flag as a value, but it is more likely a typo than a
             // key.
             error.remove(ContextKind::Suggested);
-            redact_input(&mut error);
+            redact_context(&mut error);
             let text = error.render().to_string();
             let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
             let hint = negative_key_hint(&definition, lossy_args().skip(1));
@@ -138,14 +138,14 @@ fn negative_key_hint(
 }
 
 /// Redacts misplaced URLs and `NAME=value` arguments in an error, as they may contain passwords.
-fn redact_input(error: &mut clap::Error) {
+fn redact_context(error: &mut clap::Error) {
     // Each of these can be the user's text. The rest of an error comes from the definition.
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand, ContextKind::InvalidValue]
     {
         let Some(ContextValue::String(input)) = error.get(kind) else { continue };
         let safe = match exec_shim::assigned_variable(input) {
             Some(name) => format!("{name}=…"),
-            None => shown(input).into_owned(),
+            None => redact_input(input).into_owned(),
         };
         error.insert(kind, ContextValue::String(safe));
     }
@@ -173,7 +173,7 @@ mod tests {
         ] {
             let args = std::iter::once("lockkit").chain(line.split(' '));
             let mut error = definition().try_get_matches_from(args).unwrap_err();
-            redact_input(&mut error);
+            redact_context(&mut error);
             let text = error.render().to_string();
             assert!(text.contains(quoted) && !text.contains("s3cret"), "{line}: {text}");
         }

@@ -109,6 +109,6 @@ pub(crate) fn parse_requirements(variable: &str, list: &str) -> Result<Require> 
     list.split(',').map(str::trim).try_fold(Require::nothing(), |require, name| {
         let capability = parse_capability(name).map_err(Error::configuration);
         let context = format!("environment variable `{variable}`");
-        Ok(require.and(capability.map_err(|error| error.about(&context))?))
+        Ok(require.and(capability.map_err(|error| error.context(&context))?))
     })
 }

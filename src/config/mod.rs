@@ -56,7 +56,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use lockkit_core::url::shown;
+use lockkit_core::url::redact_input;
 use lockkit_core::{DistributedLock, Error, Result};
 
 #[cfg(all(feature = "cli", unix))]
@@ -123,12 +123,12 @@ impl Config {
         path: impl AsRef<Path>,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self> {
-        let name = shown(&path.as_ref().to_string_lossy()).into_owned();
+        let name = redact_input(&path.as_ref().to_string_lossy()).into_owned();
         let text = text_file::read(path.as_ref())
-            .map_err(|e| Error::configuration("cannot be read").with_source(e).about(&name))?;
+            .map_err(|e| Error::configuration("cannot be read").with_source(e).context(&name))?;
         // Later entries win, so the process environment overrides `variables`.
         let variables = variables.into_iter().chain(environment::process_overrides()?);
-        Self::parse(&text, variables).map_err(|error| error.about(&name))
+        Self::parse(&text, variables).map_err(|error| error.context(&name))
     }
 
     /// Parses TOML `text` and applies overrides from `variables`, ignoring the process environment.
@@ -160,7 +160,7 @@ impl Config {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             Error::configuration(format!(
                 "there is no lock `{}`; configured locks: {known}",
-                shown(name).escape_debug()
+                redact_input(name).escape_debug()
             ))
         })
     }

@@ -68,7 +68,7 @@ impl NamedLock {
             self.require.enforce(lock.core())?;
             Ok(lock)
         });
-        let lock = opened.map_err(|error| error.about(&self.message_prefix()))?;
+        let lock = opened.map_err(|error| error.context(&self.message_prefix()))?;
         lock.core().set_name(&self.name);
         let relative = depends_on_working_directory(&self.url).then_some(&RELATIVE_PATH);
         for warning in relative.into_iter().chain(&self.warnings) {
@@ -87,7 +87,7 @@ impl NamedLock {
     /// Cancel-safe.
     pub async fn connect(&self) -> Result<Arc<dyn DistributedLock>> {
         let checked = crate::connect::checked(self.open()?).await;
-        checked.map_err(|error| error.about(&self.message_prefix()))
+        checked.map_err(|error| error.context(&self.message_prefix()))
     }
 
     fn message_prefix(&self) -> String {

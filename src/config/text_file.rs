@@ -3,7 +3,7 @@
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
 
-use lockkit_core::internal::{MAX_FILE_MIB, read_file};
+use lockkit_core::support::{MAX_FILE_MIB, read_file};
 
 /// Reads a UTF-8 or UTF-16 file, without its byte order mark. Windows PowerShell writes UTF-16.
 ///

@@ -4,7 +4,7 @@
 //! strings are not converted: a wrong guess could drop a TLS option or select another store.
 
 use lockkit_core::Descriptor;
-use lockkit_core::internal::Hint;
+use lockkit_core::support::Hint;
 use lockkit_core::url::{Address, closest};
 
 use super::built_in::missing_feature;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::internal::fnv1a;
+use lockkit_core::support::fnv1a;
 use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{DistributedLock, Error, Result};
 

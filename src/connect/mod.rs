@@ -8,7 +8,7 @@ mod warnings;
 
 use std::sync::Arc;
 
-use lockkit_core::internal::schedule_offset_check;
+use lockkit_core::support::schedule_offset_check;
 use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{CredentialsProvider, DistributedLock, Error, FenceOffset, Require, Result};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::{DataLoss, possible_data_loss};
+use lockkit_core::support::{DataLoss, possible_data_loss};
 use lockkit_core::{
     Admin, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page, Result, Server, Which,
 };

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::record_fence_offset;
-use lockkit_core::support::copy_job_records;
+use lockkit_core::support::{copy_job_records, record_fence_offset};
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
 
 use super::lock::Migration;
@@ -77,7 +76,9 @@ impl Migration {
         if let Some(target) = target {
             // Migrating clients write both stores, so only earlier records can be missing.
             let [from, to] = [target.other(), target].map(|side| &**self.store(side));
-            copy_job_records(from, to).await.map_err(|e| e.about("cannot copy the job records"))?;
+            copy_job_records(from, to)
+                .await
+                .map_err(|e| e.context("cannot copy the job records"))?;
         }
         let guards = self.lock_probe_key().await?;
         let result = match target {
@@ -128,7 +129,7 @@ impl Migration {
                 let _ = old.release().await;
                 Err(match error {
                     error if error.is_busy() => same_locks(),
-                    error => error.about(Side::New.label()),
+                    error => error.context(Side::New.label()),
                 })
             }
         }

@@ -73,7 +73,7 @@ impl Record {
     pub(super) fn new(id: Option<&str>, origin: Option<Origin>) -> Result<Self> {
         let name = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
         let key =
-            |suffix| Key::new(format!("{name}{suffix}")).map_err(|e| e.about("`migration_id`"));
+            |suffix| Key::new(format!("{name}{suffix}")).map_err(|e| e.context("`migration_id`"));
         let suffixed = match origin {
             Some(Origin { address, location }) => Some(Suffixed {
                 own: key(format!("#{location:016x}"))?,
@@ -97,7 +97,8 @@ impl Record {
             tokio::try_join!(new_store.watermark(&names.own), new_store.watermark(&names.shared))
         };
         let (old, new) = tokio::join!(old_store.watermark(&self.name), in_new);
-        let (old, (own, shared)) = (Side::Old.context(old)?, Side::New.context(new)?);
+        let old = Side::Old.context(old)?;
+        let (own, shared) = Side::New.context(new)?;
         let mut stored = old.max(own);
         // This read must follow that of the shared copy, which is written last.
         if let Some(names) = self.suffixed.as_ref().filter(|_| shared > stored.max(self.known()))

@@ -49,7 +49,7 @@ impl Side {
 
     /// Names this store in an error.
     pub(crate) fn context<T>(self, result: Result<T>) -> Result<T> {
-        result.map_err(|error| error.about(self.label()))
+        result.map_err(|error| error.context(self.label()))
     }
 }
 
@@ -82,7 +82,7 @@ impl TokenSource {
     /// Interprets `record` for a migration whose old URL has the offset `initial`. A record that
     /// does not exceed it belongs to an earlier migration.
     pub(super) fn from_record(record: u64, initial: FenceOffset) -> Result<Self> {
-        let offset = FenceOffset::new(record / 2).map_err(|e| e.about("the cut-over record"))?;
+        let offset = FenceOffset::new(record / 2).map_err(|e| e.context("the cut-over record"))?;
         if offset <= initial {
             return Ok(Self { store: Side::Old, offset: initial });
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use conformance_tests::histories::Fault;
 use conformance_tests::servers::{self, Etcd, EtcdCluster, Program, Result, Started};
-use conformance_tests::{Midway, Subject, async_trait};
+use conformance_tests::{MidRunFault, Subject, async_trait};
 use lockkit_core::DistributedLock;
 use lockkit_core::url::ConnectUrl;
 use lockkit_etcd::EtcdLock;
@@ -23,7 +23,7 @@ const GRANULARITY: Duration = Duration::from_millis(1500);
 pub(crate) struct EtcdBackend {
     name: &'static str,
     start: fn() -> Result<Started>,
-    midway: Option<Midway>,
+    midway: Option<MidRunFault>,
     faults: Option<Faults>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) static ALL: [EtcdBackend; 3] = [
     EtcdBackend {
         name: "etcd-cluster",
         start: start_cluster,
-        midway: Some(Midway { name: "another_leader", act: transfer_leadership }),
+        midway: Some(MidRunFault { name: "another_leader", act: transfer_leadership }),
         faults: Some(faults::cluster),
     },
     EtcdBackend { name: "etcd-tls", start: start_with_tls, midway: None, faults: None },
@@ -68,7 +68,7 @@ fn start_cluster() -> Result<Started> {
 fn transfer_leadership(started: &Started) -> Result<()> {
     let cluster = started.servers::<EtcdCluster>();
     let cluster = cluster
-        .ok_or_else(|| servers::Fault::new("the started servers are not an etcd cluster"))?;
+        .ok_or_else(|| servers::ServerError::new("the started servers are not an etcd cluster"))?;
     cluster.move_leader((cluster.leader()? + 1) % cluster.members().len())
 }
 
@@ -82,7 +82,7 @@ impl Subject for EtcdBackend {
         (self.start)().map(Some)
     }
 
-    fn midway(&self) -> Option<Midway> {
+    fn midway(&self) -> Option<MidRunFault> {
         self.midway
     }
 
@@ -90,7 +90,7 @@ impl Subject for EtcdBackend {
         self.faults.map(|faults| faults(started, "")).unwrap_or_default()
     }
 
-    fn has_storm(&self) -> bool {
+    fn has_chaos_test(&self) -> bool {
         self.faults.is_some()
     }
 
@@ -123,7 +123,7 @@ fn find_leftovers(url: &ConnectUrl) -> Result<Vec<String>> {
     let mut params = url.clone().into_params();
     let prefix = params.text_or_empty("prefix");
     let prefix =
-        prefix.ok_or_else(|| servers::Fault::new("each case needs a `prefix` of its own"))?;
+        prefix.ok_or_else(|| servers::ServerError::new("each case needs a `prefix` of its own"))?;
     let mut args = vec!["--command-timeout=5s".to_owned()];
     for (option, name) in [("cacert", "tls_ca"), ("cert", "tls_cert"), ("key", "tls_key")] {
         if let Ok(Some(file)) = params.text(name) {

@@ -71,7 +71,7 @@ impl Subject for KubernetesBackend {
         lockkit::open(&url)
     }
 
-    fn at_a_time(&self) -> usize {
+    fn concurrency(&self) -> usize {
         6
     }
 
@@ -97,7 +97,8 @@ impl Subject for KubernetesBackend {
 
 /// Returns the `k8s:` URL for `url`, which may already be one if the cluster is external.
 fn translate(url: &ConnectUrl) -> Result<String> {
-    let (mut params, mut rest) = (url.clone().into_params(), url.rest());
+    let mut params = url.clone().into_params();
+    let mut rest = url.rest();
     let mut pairs = Vec::new();
     if url.scheme() == SCHEME {
         let address: SocketAddr = std::mem::take(&mut rest).trim_start_matches('/').parse()?;

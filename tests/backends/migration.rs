@@ -75,7 +75,9 @@ impl Subject for Migrating {
 
     fn start(&self) -> servers::Result<Option<Started>> {
         let start = |subject: &dyn Subject| {
-            Ok::<_, servers::Fault>(subject.start()?.unwrap_or(Started::new(subject.url(), ())))
+            Ok::<_, servers::ServerError>(
+                subject.start()?.unwrap_or(Started::new(subject.url(), ())),
+            )
         };
         let [old, new] = self.subjects();
         let started = [start(old)?, start(new)?];
@@ -93,7 +95,7 @@ impl Subject for Migrating {
         stores.flat_map(|((subject, started), url)| subject.faults(started, &url)).collect()
     }
 
-    fn has_storm(&self) -> bool {
+    fn has_chaos_test(&self) -> bool {
         self.has_chaos_test
     }
 
@@ -106,8 +108,10 @@ impl Subject for Migrating {
     }
 
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
-        let ([old, new], [old_url, new_url]) = (self.subjects(), urls(url));
-        let (old, new) = (old.connect(&old_url).await?, new.connect(&new_url).await?);
+        let [old, new] = self.subjects();
+        let [old_url, new_url] = urls(url);
+        let old = old.connect(&old_url).await?;
+        let new = new.connect(&new_url).await?;
         if self.cut_over {
             // The first acquire copies the record to the new store, which may be unreachable now.
             old.raise_watermark(&Key::new("migration")?, CUT_OVER).await?;
@@ -119,12 +123,12 @@ impl Subject for Migrating {
         self.subjects().into_iter().try_for_each(Subject::processes)
     }
 
-    fn at_a_time(&self) -> usize {
+    fn concurrency(&self) -> usize {
         6
     }
 
-    fn brief(&self) -> Duration {
-        let [old, new] = self.subjects().map(Subject::brief);
+    fn short_ttl(&self) -> Duration {
+        let [old, new] = self.subjects().map(Subject::short_ttl);
         old.max(new)
     }
 
@@ -134,7 +138,8 @@ impl Subject for Migrating {
     }
 
     async fn leftovers(&self, url: &ConnectUrl) -> Vec<String> {
-        let ([old, new], [old_url, new_url]) = (self.subjects(), urls(url));
+        let [old, new] = self.subjects();
+        let [old_url, new_url] = urls(url);
         [old.leftovers(&old_url).await, new.leftovers(&new_url).await].concat()
     }
 }

@@ -81,7 +81,7 @@ impl Subject for PinnedBackend {
         self.name
     }
 
-    fn gap(&self) -> &'static str {
+    fn placeholder(&self) -> &'static str {
         "table={space}&pool=300"
     }
 
@@ -139,7 +139,7 @@ impl Subject for PinnedBackend {
 
     /// Limits concurrency, because each client opens its own connections and each connection uses a
     /// server thread or process.
-    fn at_a_time(&self) -> usize {
+    fn concurrency(&self) -> usize {
         6
     }
 }

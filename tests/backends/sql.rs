@@ -70,7 +70,7 @@ impl Subject for SqlBackend {
         self.name
     }
 
-    fn gap(&self) -> &'static str {
+    fn placeholder(&self) -> &'static str {
         "table={space}"
     }
 
@@ -82,11 +82,11 @@ impl Subject for SqlBackend {
         self.faults.map(|faults| faults(started, &table(url))).unwrap_or_default()
     }
 
-    fn has_storm(&self) -> bool {
+    fn has_chaos_test(&self) -> bool {
         self.faults.is_some()
     }
 
-    fn wakes(&self) -> std::result::Result<(), &'static str> {
+    fn notifications(&self) -> std::result::Result<(), &'static str> {
         match self.name {
             "postgres-pooler" => Err("the pooler delivers no notifications"),
             _ => Ok(()),
@@ -94,7 +94,7 @@ impl Subject for SqlBackend {
     }
 
     /// Limits concurrency, because PostgreSQL starts a process for each connection.
-    fn at_a_time(&self) -> usize {
+    fn concurrency(&self) -> usize {
         6
     }
 

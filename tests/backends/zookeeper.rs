@@ -9,7 +9,7 @@ use conformance_tests::histories::Fault;
 use conformance_tests::servers::{
     self, Data, Result, Started, Zookeeper, ZookeeperBuilder, ZookeeperEnsemble, ephemerals,
 };
-use conformance_tests::{Midway, Subject, async_trait};
+use conformance_tests::{MidRunFault, Subject, async_trait};
 use lockkit_core::DistributedLock;
 use lockkit_core::url::ConnectUrl;
 use lockkit_zk::ZkLock;
@@ -27,7 +27,7 @@ const SHORT_TTL: Duration = Duration::from_millis(1500);
 pub(crate) struct ZookeeperBackend {
     name: &'static str,
     start: fn() -> Result<Started>,
-    midway: Option<Midway>,
+    midway: Option<MidRunFault>,
     faults: Option<Faults>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) static ALL: [ZookeeperBackend; 3] = [
     ZookeeperBackend {
         name: "zookeeper-ensemble",
         start: start_ensemble,
-        midway: Some(Midway { name: "leader_killed", act: leader_killed }),
+        midway: Some(MidRunFault { name: "leader_killed", act: leader_killed }),
         faults: Some(faults::ensemble),
     },
     ZookeeperBackend { name: "zookeeper-auth", start: start_with_user, midway: None, faults: None },
@@ -71,8 +71,8 @@ fn start_ensemble() -> Result<Started> {
 /// Kills the leader, and restarts it as a follower of the new leader.
 fn leader_killed(started: &Started) -> Result<()> {
     let ensemble = started.servers::<ZookeeperEnsemble>();
-    let ensemble =
-        ensemble.ok_or_else(|| servers::Fault::new("the started servers are not an ensemble"))?;
+    let ensemble = ensemble
+        .ok_or_else(|| servers::ServerError::new("the started servers are not an ensemble"))?;
     let leader = ensemble.leader()?;
     let process = ensemble.members()[leader].process();
     process.kill()?;
@@ -87,7 +87,7 @@ impl Subject for ZookeeperBackend {
         self.name
     }
 
-    fn gap(&self) -> &'static str {
+    fn placeholder(&self) -> &'static str {
         "/{space}"
     }
 
@@ -95,7 +95,7 @@ impl Subject for ZookeeperBackend {
         (self.start)().map(Some)
     }
 
-    fn midway(&self) -> Option<Midway> {
+    fn midway(&self) -> Option<MidRunFault> {
         self.midway
     }
 
@@ -103,7 +103,7 @@ impl Subject for ZookeeperBackend {
         self.faults.map(|faults| faults(started, "")).unwrap_or_default()
     }
 
-    fn has_storm(&self) -> bool {
+    fn has_chaos_test(&self) -> bool {
         self.faults.is_some()
     }
 
@@ -125,7 +125,7 @@ impl Subject for ZookeeperBackend {
         Ok(Arc::new(ZkLock::from_url(url)?))
     }
 
-    fn brief(&self) -> Duration {
+    fn short_ttl(&self) -> Duration {
         SHORT_TTL
     }
 
@@ -147,15 +147,16 @@ fn find_leftovers(url: &ConnectUrl) -> Result<Vec<String>> {
     let (_, location) = rest.rsplit_once('@').unwrap_or(("", rest));
     let path = location.split_once('/').map(|(hosts, path)| (hosts, format!("/{path}/")));
     let (hosts, path) =
-        path.ok_or_else(|| servers::Fault::new("each case needs a path of its own"))?;
+        path.ok_or_else(|| servers::ServerError::new("each case needs a path of its own"))?;
     let query = |server: &str| {
         let server: SocketAddr = server
             .parse()
-            .map_err(|_| servers::Fault::new(format!("invalid server address: {server}")))?;
+            .map_err(|_| servers::ServerError::new(format!("invalid server address: {server}")))?;
         ephemerals(server)
     };
     let mut responses = hosts.split(',').map(query);
-    let first = responses.next().ok_or_else(|| servers::Fault::new("the URL has no hosts"))?;
+    let first =
+        responses.next().ok_or_else(|| servers::ServerError::new("the URL has no hosts"))?;
     let nodes = first.or_else(|error| responses.find(Result::is_ok).unwrap_or(Err(error)))?;
     let nodes = nodes.into_iter().flat_map(|(_, nodes)| nodes);
     Ok(nodes.filter(|node| node.starts_with(&path)).map(|node| format!("node {node}")).collect())

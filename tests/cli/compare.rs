@@ -45,7 +45,8 @@ fn everything_is_measured_and_reported() {
         assert!(!workloads.contains_key("flash_sale"), "an optional workload ran by default");
         assert!(workloads["handover"]["count"].as_u64() > Some(5));
     }
-    let (markdown, html) = (sandbox.read("r.md"), sandbox.read("r.html"));
+    let markdown = sandbox.read("r.md");
+    let html = sandbox.read("r.html");
     for text in [&output.stdout, &markdown, &html] {
         for part in [
             "Summary",

@@ -97,7 +97,8 @@ fn a_descendant_in_another_group_cleans_up_under_the_lock() {
         [(&[][..], Some(Signal::TERM)), (&[], Some(Signal::HUP)), (&["--max-hold", "2s"], None)]
     {
         let sandbox = Sandbox::new();
-        let (lockkit, url) = (env!("CARGO_BIN_EXE_lockkit"), sandbox.url());
+        let lockkit = env!("CARGO_BIN_EXE_lockkit");
+        let url = sandbox.url();
         let step = format!(
             "trap '\"{lockkit}\" inspect --url \"{url}\" key && touch held; exit' TERM; \
              sleep 60 & touch ready; wait"

@@ -20,14 +20,16 @@ fn hold(sandbox: &Sandbox) -> Job {
 fn encodings(text: &str) -> [Vec<u8>; 4] {
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
-    let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+    let little = utf16(u16::to_le_bytes);
+    let big = utf16(u16::to_be_bytes);
     [little[2..].to_vec(), little, big, text.into_bytes()]
 }
 
 #[test]
 fn files_from_windows_select_the_same_store() {
     let sandbox = Sandbox::new();
-    let (_holder, url) = (hold(&sandbox), sandbox.url());
+    let _holder = hold(&sandbox);
+    let url = sandbox.url();
     for (flags, text) in [
         (&["--url-file", "file"][..], format!("{url}\n")),
         (&["--env-file", "file"], format!("LOCKKIT_URL={url}\nNAME=Zoë\n")),
@@ -72,7 +74,8 @@ fn a_baseline_has_a_size_limit_of_its_own() {
 #[test]
 fn an_applications_env_file_selects_the_same_store() {
     let sandbox = Sandbox::new();
-    let (_holder, url) = (hold(&sandbox), sandbox.url());
+    let _holder = hold(&sandbox);
+    let url = sandbox.url();
     sandbox.write("url", &url);
     sandbox.write("job", "sqlite:other.db");
     sandbox.write("job #1", &url);

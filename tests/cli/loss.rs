@@ -16,7 +16,8 @@ const FLAGS: [&str; 2] = ["--ttl", "2s"];
 /// Starts a long-running command with a child in the same group. Returns the IDs of both processes.
 fn run_with_child(sandbox: &Sandbox, flags: &[&str]) -> (Job, Pid, Pid) {
     let job = sandbox.run(flags, "echo $$ > outer; sleep 600 & echo $! > inner; wait");
-    let (outer, inner) = (sandbox.read_pid("outer"), sandbox.read_pid("inner"));
+    let outer = sandbox.read_pid("outer");
+    let inner = sandbox.read_pid("inner");
     (job, outer, inner)
 }
 

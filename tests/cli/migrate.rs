@@ -24,7 +24,8 @@ fn fence(sandbox: &Sandbox, store: &[&str]) -> u64 {
 #[test]
 fn each_step_prints_the_next_configuration() {
     let sandbox = Sandbox::new();
-    let (old, new) = (sandbox.url(), new_url(&sandbox));
+    let old = sandbox.url();
+    let new = new_url(&sandbox);
     let both = ["--url", &new, "--migrate-from", &old];
     let migrate = |flags: &[&str]| {
         expect(&sandbox, 0, &[&["migrate"], &both[..], flags].concat(), &[]).stdout
@@ -53,7 +54,8 @@ fn each_step_prints_the_next_configuration() {
 #[test]
 fn every_way_to_configure_it_waits_for_a_holder_in_the_old_store() {
     let sandbox = Sandbox::new();
-    let (old, new) = (sandbox.url(), new_url(&sandbox));
+    let old = sandbox.url();
+    let new = new_url(&sandbox);
     let _holder = sandbox.run(&[], "touch held; exec sleep 600");
     sandbox.wait_for("held");
     let locks = format!("[lock.a]\nurl = '{new}'\n[lock.b]\nurl = '{new}'\nmigrate_from = '{old}'");
@@ -80,7 +82,8 @@ fn every_way_to_configure_it_waits_for_a_holder_in_the_old_store() {
 #[test]
 fn unusable_migrations_are_rejected() {
     let sandbox = Sandbox::new();
-    let (old, new) = (sandbox.url(), new_url(&sandbox));
+    let old = sandbox.url();
+    let new = new_url(&sandbox);
     for (args, expected) in [
         (&["--url", &new][..], "no migration is configured"),
         (&["--migrate-from", &old, "--cut-over"], "no store is selected"),

@@ -13,7 +13,8 @@ pub(crate) fn daily(minutes: u64) -> (String, String) {
 
 #[test]
 fn an_occurrence_is_overdue_until_it_succeeds() {
-    let (sandbox, (schedule, at)) = (Sandbox::new(), daily(2));
+    let sandbox = Sandbox::new();
+    let (schedule, at) = daily(2);
     let flags = ["--schedule", &schedule, "--tz", "UTC"];
     let overdue = || {
         let args = [&["inspect", "--json", "key"], &flags[..]].concat();
@@ -37,7 +38,8 @@ fn an_occurrence_is_overdue_until_it_succeeds() {
 
 #[test]
 fn a_new_schedule_says_why_it_does_not_run() {
-    let (sandbox, (schedule, at)) = (Sandbox::new(), daily(60));
+    let sandbox = Sandbox::new();
+    let (schedule, at) = daily(60);
     let output = sandbox.run(&["--schedule", &schedule, "--tz", "UTC"], "exit 3").wait();
     assert_eq!(output.code, Some(0));
     assert!(
@@ -54,7 +56,8 @@ fn a_new_schedule_says_why_it_does_not_run() {
 fn an_inner_lock_keeps_the_occurrence() {
     let sandbox = Sandbox::new();
     let (schedule, at) = daily(2);
-    let (lockkit, url) = (env!("CARGO_BIN_EXE_lockkit"), sandbox.url());
+    let lockkit = env!("CARGO_BIN_EXE_lockkit");
+    let url = sandbox.url();
     let script = format!("'{lockkit}' run --url '{url}' inner -- printenv LOCKKIT_SCHEDULED_AT");
     let output = sandbox.run(&["--schedule", &schedule, "--tz", "UTC"], &script).wait();
     assert_eq!(output.stdout.trim(), at, "{output:?}");

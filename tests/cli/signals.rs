@@ -116,7 +116,8 @@ fn sigterm_reaches_the_command_of_a_nested_lock_once() {
     let step = "trap 'echo term >> got' TERM; touch ready; \
                 until [ -e got ]; do sleep 0.01; done; sleep 0.2; exit 3";
     sandbox.write("step", step);
-    let (lockkit, url) = (env!("CARGO_BIN_EXE_lockkit"), sandbox.url());
+    let lockkit = env!("CARGO_BIN_EXE_lockkit");
+    let url = sandbox.url();
     let job = sandbox.run(&[], &format!("exec '{lockkit}' run --url '{url}' inner -- sh step"));
     sandbox.wait_for("ready");
     job.signal(Signal::TERM);

@@ -115,7 +115,9 @@ fn key_templates_are_expanded() {
         let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
         format!("sh:7:{}\n", &now[..10])
     };
-    let (before, output, after) = (expected(), run("{command}:{env:SHARD}:{date}"), expected());
+    let before = expected();
+    let output = run("{command}:{env:SHARD}:{date}");
+    let after = expected();
     assert_eq!(output.code, Some(0), "{output:?}");
     assert!([before, after].contains(&output.stdout), "{output:?}");
     for (template, hint) in [

@@ -99,7 +99,7 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
             yes(c.forced_release),
             yes(c.push),
             yes(c.detach),
-            c.least_version.unwrap_or("none"),
+            c.min_version.unwrap_or("none"),
         )
         .unwrap();
     }

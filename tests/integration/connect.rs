@@ -154,8 +154,8 @@ mod sqlite {
     async fn two_clients_exclude_each_other() {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("sqlite:{}", directory.path().join("locks.db").display());
-        let (one, two) =
-            (lockkit::connect(&url).await.unwrap(), lockkit::connect(&url).await.unwrap());
+        let one = lockkit::connect(&url).await.unwrap();
+        let two = lockkit::connect(&url).await.unwrap();
         let guard = one.acquire("order:lock:1001").await.unwrap();
         assert!(two.try_acquire("order:lock:1001").await.unwrap().is_none());
         guard.release().await.unwrap();

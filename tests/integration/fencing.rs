@@ -41,7 +41,8 @@ async fn a_store_that_loses_its_counter_causes_a_warning_on_any_key() {
 
 #[tokio::test]
 async fn a_repeated_token_of_one_key_causes_a_warning() {
-    let (lock, restored) = (Memory::new(), Memory::new());
+    let lock = Memory::new();
+    let restored = Memory::new();
     let owner = || lock.acquire(Request::new("k").owner("me"));
     let guards = [owner().await.unwrap(), owner().await.unwrap()];
     for guard in &guards {

@@ -39,7 +39,8 @@ fn run_with_full_disk(
 ) -> Attempts {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let (holder, rival) = (lockkit::open(url).unwrap(), lockkit::open(url).unwrap());
+        let holder = lockkit::open(url).unwrap();
+        let rival = lockkit::open(url).unwrap();
         let held = holder.acquire(Request::new("held").ttl(TTL)).await.unwrap();
         disk.fill().unwrap();
         force_allocation();

@@ -50,7 +50,8 @@ struct Simulated {
 
 impl Simulated {
     fn new(settings: Settings) -> Self {
-        let (old, new) = (TestLock::new(), TestLock::with_settings(settings.clone()));
+        let old = TestLock::new();
+        let new = TestLock::with_settings(settings.clone());
         let (migration, parts) = faulty_migration([&old, &new].map(TestLock::another_client));
         let core = core_on_clock_of(old.core(), migration.core().capabilities().clone(), settings);
         Self { old, new, parts, migration, core }
@@ -209,8 +210,8 @@ async fn an_outage_of_the_new_store_does_not_block_the_clients_of_the_old_one() 
 async fn tokens_increase_through_cut_over_and_rollback() {
     let [old, new] = ["memory:phases-old", "memory:phases-new"];
     let url = lockkit::migration::url::join(old, new);
-    let (client, operator) =
-        (lockkit::connect(&url).await.unwrap(), Migration::open(&url).unwrap());
+    let client = lockkit::connect(&url).await.unwrap();
+    let operator = Migration::open(&url).unwrap();
     let alone = |url: &str, offset| lockkit::open(&format!("{url}?fence_offset={offset}")).unwrap();
     let mut tokens = Vec::new();
     let mut source = operator.check().await.unwrap().unwrap();
@@ -264,7 +265,8 @@ async fn an_offset_without_a_record_is_an_error_until_it_is_recorded_again() {
 async fn migrations_with_different_ids_cut_over_separately() {
     let open =
         |id| Migration::open(&format!("migrate:memory:ids-old|memory:ids-new?migration_id={id}"));
-    let (orders, billing) = (open("orders").unwrap(), open("billing").unwrap());
+    let orders = open("orders").unwrap();
+    let billing = open("billing").unwrap();
     orders.cut_over().await.unwrap();
     assert_eq!(billing.check().await.unwrap().unwrap().store, Side::Old);
     assert_eq!(open("orders").unwrap().check().await.unwrap().unwrap().store, Side::New);

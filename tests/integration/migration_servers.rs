@@ -61,7 +61,8 @@ async fn a_client_stays_out_of_the_old_store_while_the_new_one_is_silent() {
     check_silent_new_store("etcd://{}", etcd.address()).await;
     let zookeeper = Zookeeper::start().unwrap();
     check_silent_new_store("zk://{}", zookeeper.address()).await;
-    let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
+    let postgres = Postgres::start().unwrap();
+    let mariadb = MariaDb::start().unwrap();
     for (url, address) in [(postgres.url(), postgres.address()), (mariadb.url(), mariadb.address())]
     {
         check_silent_new_store(&url.replace(&address.to_string(), "{}"), address).await;
@@ -93,7 +94,8 @@ async fn a_client_stays_out_of_the_old_store_while_the_new_one_blocks_writes() {
 async fn a_redis_grows_into_a_redlock_that_includes_it() {
     let servers = [(); 3].map(|()| Redis::start().unwrap());
     let [a, b, c] = servers.each_ref().map(Redis::address);
-    let (old, new) = (format!("redis://{c}"), format!("redlock://{a},{b},{c}"));
+    let old = format!("redis://{c}");
+    let new = format!("redlock://{a},{b},{c}");
     let migration = Migration::open(&format!("migrate:{old}|{new}")).unwrap();
     migration.check().await.unwrap();
     let alone = [old, new].map(|url| lockkit::open(&url).unwrap());

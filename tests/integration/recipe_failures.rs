@@ -13,9 +13,11 @@ const FILL_TIME: Duration = Duration::from_secs(4);
 
 /// Lets 50 tasks miss one entry. Returns the numbers of fills and of errors.
 async fn miss(lock: &TestLock, options: FillOptions, succeeds: bool) -> (u32, usize) {
-    let (shared, mut tasks) = (Arc::new((OnceLock::new(), AtomicU32::new(0))), JoinSet::new());
+    let shared = Arc::new((OnceLock::new(), AtomicU32::new(0)));
+    let mut tasks = JoinSet::new();
     for _ in 0..50 {
-        let (lock, shared) = (lock.clone(), Arc::clone(&shared));
+        let lock = lock.clone();
+        let shared = Arc::clone(&shared);
         tasks.spawn(async move {
             let (cache, fills) = &*shared;
             let fill = |_| async move {
@@ -34,7 +36,8 @@ async fn miss(lock: &TestLock, options: FillOptions, succeeds: bool) -> (u32, us
 
 #[tokio::test(start_paused = true)]
 async fn waiting_tasks_can_fail_together_with_the_fill() {
-    let (lock, start) = (TestLock::new(), Instant::now());
+    let lock = TestLock::new();
+    let start = Instant::now();
     let options = FillOptions::default().fail_together(true);
     assert_eq!(miss(&lock, options, false).await, (1, 50));
     assert!(start.elapsed() < FILL_TIME + Duration::from_secs(1));
@@ -44,7 +47,8 @@ async fn waiting_tasks_can_fail_together_with_the_fill() {
 
 #[tokio::test(start_paused = true)]
 async fn one_task_can_fill_without_the_lock_during_an_outage() {
-    let (lock, start) = (TestLock::new(), Instant::now());
+    let lock = TestLock::new();
+    let start = Instant::now();
     lock.set_available(false);
     assert_eq!(miss(&lock, FillOptions::default().fill_if_unavailable(true), true).await, (1, 0));
     assert!(start.elapsed() < FILL_TIME + Duration::from_secs(1));

@@ -10,7 +10,7 @@ use lockkit::{
     DistributedLock, Error, EventKind, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
 };
 use lockkit_core::Stage;
-use lockkit_core::internal::fnv1a;
+use lockkit_core::support::fnv1a;
 use lockkit_core::testing::{Fault, Faulty, Op};
 use tokio::time::{Instant, sleep};
 
@@ -60,7 +60,8 @@ impl History {
 #[tokio::test(start_paused = true)]
 async fn deploying_or_editing_starts_no_run() {
     let lock = TestLock::starting_at(at("01-04T15:00:00")).unwrap();
-    let (night, morning) = (utc("0 2 * * *"), utc("0 9 * * *").max_delay(2 * HOUR));
+    let night = utc("0 2 * * *");
+    let morning = utc("0 9 * * *").max_delay(2 * HOUR);
     assert_eq!(call(&lock, &night).await, FirstSeen);
     sleep(24 * HOUR).await;
     assert_eq!(call(&lock, &morning).await, FirstSeen);
@@ -93,7 +94,8 @@ async fn a_new_job_has_missed_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn an_early_call_waits_and_a_failed_first_run_is_retried() {
-    let (lock, schedule) = (TestLock::starting_at(at("01-04T01:59:57")).unwrap(), utc("0 2 * * *"));
+    let lock = TestLock::starting_at(at("01-04T01:59:57")).unwrap();
+    let schedule = utc("0 2 * * *");
     let start = Instant::now();
     let fail = |_, _| async { Err::<(), _>(Error::permission("deliberate failure")) };
     assert!(lock.on_schedule("job", &schedule, fail).await.is_err());
@@ -104,7 +106,8 @@ async fn an_early_call_waits_and_a_failed_first_run_is_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn once_per_and_a_schedule_do_not_repeat_each_other() {
-    let (lock, schedule) = (TestLock::starting_at(at("01-04T01:59:40")).unwrap(), utc("0 2 * * *"));
+    let lock = TestLock::starting_at(at("01-04T01:59:40")).unwrap();
+    let schedule = utc("0 2 * * *");
     let once_per = || lock.once_per("job", 24 * HOUR, |_| async { Ok::<_, Error>(()) });
     assert_eq!(once_per().await.unwrap(), JobOutcome::Ran(()));
     sleep(MINUTE).await;
@@ -364,12 +367,14 @@ async fn each_occurrence_succeeds_once_and_is_due_until_then() {
         let schedules = [0, 1].map(|index| Schedule::new(expressions[index], zone).unwrap());
         let mut now =
             at(rng.choice(["03-26T00:00:00", "10-29T00:00:00", "04-01T00:00:00"]).unwrap());
-        let (mut records, mut succeeded, mut first_calls) =
-            (Vec::new(), BTreeSet::new(), [None; 2]);
+        let mut records = Vec::new();
+        let mut succeeded = BTreeSet::new();
+        let mut first_calls = [None; 2];
         for _ in 0..100 {
             let longest_gap = rng.choice([60, 3600, 3600, 4 * 86_400]).unwrap();
             now += Duration::from_secs(rng.u64(..longest_gap));
-            let (clock, index) = (now + Duration::from_secs(rng.u64(..120)), rng.usize(..2));
+            let clock = now + Duration::from_secs(rng.u64(..120));
+            let index = rng.usize(..2);
             let lock = TestLock::starting_at(clock).unwrap();
             for (name, value) in records.drain(..) {
                 lock.raise_watermark(&name, value).await.unwrap();

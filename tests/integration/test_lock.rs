@@ -61,7 +61,8 @@ async fn an_expiry_is_immediate_and_wakes_a_waiter() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_fails_requests_and_expires_held_locks() {
     let lock = TestLock::new();
-    let (guard, start) = (lock.acquire("k").await.unwrap(), Instant::now());
+    let guard = lock.acquire("k").await.unwrap();
+    let start = Instant::now();
     lock.set_available(false);
     assert!(matches!(lock.ping().await, Err(Error::Unavailable(_))));
     assert!(matches!(guard.extend().await, Err(Error::Unavailable(_))));
@@ -75,7 +76,8 @@ async fn an_outage_fails_requests_and_expires_held_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_campaigns_again_and_is_observed() {
-    let (lock, start) = (TestLock::new(), Instant::now());
+    let lock = TestLock::new();
+    let start = Instant::now();
     let terms = Cell::new(0);
     let leading = lock.lead("k", |_| std::future::pending::<()>());
     let depose = async {
@@ -94,7 +96,8 @@ async fn a_leader_campaigns_again_and_is_observed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_daily_job_that_is_polled_for_a_year_does_not_drift() {
-    let (lock, start) = (TestLock::new(), Instant::now());
+    let lock = TestLock::new();
+    let start = Instant::now();
     let mut runs = Vec::new();
     while start.elapsed() < 364 * DAY {
         if run_job(&lock).await.unwrap() == JobOutcome::Ran(()) {
@@ -138,7 +141,8 @@ async fn recording_a_success_is_retried_for_one_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn the_default_timeout_of_a_fill_outlasts_a_crashed_filler() {
-    let (lock, cache) = (TestLock::new(), OnceLock::new());
+    let lock = TestLock::new();
+    let cache = OnceLock::new();
     let crashed = lock.another_client().acquire(Request::new("k").renew(false)).await.unwrap();
     let fill = |_| async { Ok(*cache.get_or_init(|| 7)) };
     let get = || lock.single_flight("k", || async { Ok::<_, Error>(cache.get().copied()) }, fill);
@@ -157,7 +161,8 @@ async fn every_waiter_for_a_fill_reports_an_outage_as_unavailable() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_whose_lookup_hangs_does_not_block_the_others() {
-    let (lock, cache) = (TestLock::new(), OnceLock::new());
+    let lock = TestLock::new();
+    let cache = OnceLock::new();
     let filler = lock.another_client().acquire("k").await.unwrap();
     let mut lookups = 0;
     let hangs_the_second_time = || {

@@ -116,7 +116,7 @@ async fn lock_spans_are_children_of_the_callers_span() {
     let acquire = lock.acquire(Request::new("slow")).instrument(info_span!("slow request"));
     let (guard, ()) = tokio::join!(acquire, async {
         until_waiting().await;
-        faulty.let_go();
+        faulty.unblock();
     });
     guard.unwrap().release().await.unwrap();
     flush().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_measure::{Faults, Witness};
+use lockkit_measure::{Faults, ExclusionChecker};
 
 use crate::process::{Peer, Process};
 use crate::work::{LockEvent, Sample, Work};
@@ -47,11 +47,12 @@ pub async fn trial(mut holder: Process, mut waiter: Process, key: usize, kill: b
         holder.kill().await;
         (end, false)
     } else {
-        let (end, sample): (_, Sample) = (holder.receive().await, holder.receive().await);
+        let end = holder.receive().await;
+        let sample: Sample = holder.receive().await;
         (end, sample.lost > 0)
     };
     let second = tokio::time::timeout(TTL * 2, waiter.receive::<LockEvent>()).await.ok();
-    let witness = Witness::default();
+    let witness = ExclusionChecker::default();
     witness.enter(first.fence);
     let overlapping = second.as_ref().filter(|second| second.at < end.at);
     if overlapping.is_none() {

@@ -192,7 +192,8 @@ pub fn faults(groups: &[Group]) -> String {
         "fencing tokens",
     ];
     render(groups, "Faults and safety", header, |candidate, _| {
-        let (long, killed) = (candidate.trials.first(), candidate.trials.iter().skip(1));
+        let long = candidate.trials.first();
+        let killed = candidate.trials.iter().skip(1);
         let seconds = |seconds: f64| format!("{seconds:.1} s");
         let after: Option<Vec<f64>> = killed.clone().map(|trial| trial.after).collect();
         let after = after.unwrap_or_default();

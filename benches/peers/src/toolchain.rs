@@ -65,7 +65,8 @@ fn build_java() -> Result<(), String> {
     let _ = std::fs::remove_dir_all(output("jars"));
     let jars = format!("-DoutputDirectory={OUTPUT}/jars");
     run("java", "mvn", &["--quiet", "--batch-mode", "dependency:copy-dependencies", &jars])?;
-    let (jars, classes) = (format!("{OUTPUT}/jars/*"), format!("{OUTPUT}/classes"));
+    let jars = format!("{OUTPUT}/jars/*");
+    let classes = format!("{OUTPUT}/classes");
     let args = ["-proc:none", "-cp", &jars, "-d", &classes];
     let sources = ["Client.java", "FlashSale.java", "Run.java", "Work.java", "Worker.java"];
     run("java", "javac", &[&args[..], &sources].concat())

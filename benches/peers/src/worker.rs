@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_measure::{Witness, Witnesses};
+use lockkit_measure::{ExclusionChecker, ExclusionCheckers};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ pub struct Cycle {
     pub task: usize,
     pub key: String,
     work: Work,
-    witness: Arc<Witness>,
+    witness: Arc<ExclusionChecker>,
     handover: Arc<watch::Sender<HandoverState>>,
     /// When the current acquire started, including failed attempts.
     since: Instant,
@@ -71,7 +71,8 @@ impl Cycle {
     }
 
     async fn run(mut self, locker: Arc<dyn Locker>) -> Sample {
-        let (work, until) = (self.work, self.since + Duration::from_secs_f64(self.work.seconds));
+        let work = self.work;
+        let until = self.since + Duration::from_secs_f64(self.work.seconds);
         while if work.cycles > 0 {
             self.sample.cycles < work.cycles
         } else {
@@ -100,13 +101,16 @@ impl Cycle {
 async fn run_workload(
     lockers: &[Arc<dyn Locker>],
     work: Work,
-    witnesses: &mut Witnesses,
+    witnesses: &mut ExclusionCheckers,
 ) -> Sample {
-    let (handover, since) = (Arc::default(), Instant::now());
+    let handover = Arc::default();
+    let since = Instant::now();
     let cycles = (0..work.tasks).map(|task| {
         let key_index = work.key_index(task);
-        let (witness, handover) = (witnesses.beside(key_index), Arc::clone(&handover));
-        let (key, sample) = (format!("key:{key_index}"), Sample::default());
+        let witness = witnesses.beside(key_index);
+        let handover = Arc::clone(&handover);
+        let key = format!("key:{key_index}");
+        let sample = Sample::default();
         let locker = Arc::clone(&lockers[task % lockers.len()]);
         Cycle { task, key, work, witness, handover, since, sample }.run(locker)
     });
@@ -139,7 +143,7 @@ async fn run_workload(
 pub async fn serve(connect: impl AsyncFn() -> Arc<dyn Locker>) {
     let mut lockers = vec![connect().await];
     println!();
-    let mut witnesses = Witnesses::default();
+    let mut witnesses = ExclusionCheckers::default();
     for line in std::io::stdin().lines().map_while(Result::ok) {
         let work: Work = serde_json::from_str(&line).expect("invalid workload JSON");
         let clients = if work.separate_clients { work.tasks } else { 1 };

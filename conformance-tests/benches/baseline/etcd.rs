@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use conformance_tests::servers::Etcd;
 use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
 use lockkit_core::url::ConnectUrl;
@@ -62,13 +62,13 @@ impl Fixture {
         Client::connect([&self.host], None).await.expect("failed to connect")
     }
 
-    pub(crate) async fn baseline(&self) -> Arc<dyn Floor> {
+    pub(crate) async fn baseline(&self) -> Arc<dyn Baseline> {
         let client = self.client().await;
         let lease = grant(&client).await;
         Arc::new(DirectBaseline { client, lease })
     }
 
-    pub(crate) async fn service(&self, scope: LeaseScope) -> Arc<dyn Floor> {
+    pub(crate) async fn service(&self, scope: LeaseScope) -> Arc<dyn Baseline> {
         let client = self.client().await;
         let mut leases = Vec::new();
         for _ in 0..LEASES {
@@ -93,17 +93,18 @@ struct DirectClient {
 }
 
 #[async_trait]
-impl Floor for DirectBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for DirectBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(DirectClient { client: self.client.clone(), lease: self.lease })
     }
 }
 
 #[async_trait]
-impl Bare for DirectClient {
+impl BaselineClient for DirectClient {
     async fn acquire(&mut self, key: &str) -> bool {
         let put = PutOptions::new().with_lease(self.lease);
-        let (range_start, range_end) = (format!("{key}/"), format!("{key}0"));
+        let range_start = format!("{key}/");
+        let range_end = format!("{key}0");
         let is_free = Compare::version(range_start, CompareOp::Equal, 0).with_range(range_end);
         let create = Txn::new().when([is_free]).and_then([TxnOp::put(
             claim_key(key, self.lease),
@@ -142,19 +143,20 @@ struct ServiceClient {
 }
 
 #[async_trait]
-impl Floor for ServiceBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for ServiceBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         let index = match self.scope {
             LeaseScope::PerTask => self.next.fetch_add(1, Ordering::Relaxed) % LEASES,
             _ => 0,
         };
-        let (client, lease) = (self.client.clone(), self.leases[index]);
+        let client = self.client.clone();
+        let lease = self.leases[index];
         Box::new(ServiceClient { client, scope: self.scope, lease, held: Vec::new() })
     }
 }
 
 #[async_trait]
-impl Bare for ServiceClient {
+impl BaselineClient for ServiceClient {
     async fn acquire(&mut self, key: &str) -> bool {
         if let LeaseScope::PerLock = self.scope {
             self.lease = grant(&self.client).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use conformance_tests::measure::Usage;
-use lockkit_core::testing::{lock_thread_tasks, watchdog_entries};
+use lockkit_core::testing::{background_tasks, watchdog_entries};
 use lockkit_core::{DistributedLock, Error, Guard, LeaseKind, LockExt, Request};
 use tokio::task::JoinSet;
 
@@ -61,7 +61,8 @@ pub(crate) async fn hold(options: &Options) {
     let (before, start) = usage();
     let (guards, error) = acquire(&client, locks).await;
     let (acquired, acquired_at) = usage();
-    let (tasks, entries) = (lock_thread_tasks(), watchdog_entries());
+    let tasks = background_tasks();
+    let entries = watchdog_entries();
     tokio::time::sleep(time).await;
     let (after, end) = usage();
 

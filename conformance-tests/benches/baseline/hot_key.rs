@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::LockExt;
-use lockkit_measure::{Faults, HotKey};
+use lockkit_measure::{HotKey, Violations};
 
 use crate::store::{self, Options, Store};
 use crate::target;
@@ -19,7 +19,8 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const REFERENCE_DURATION: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(options: &Options) {
-    let (workload, time) = (HotKey::default(), options.duration.unwrap_or(DEFAULT_DURATION));
+    let workload = HotKey::default();
+    let time = options.duration.unwrap_or(DEFAULT_DURATION);
     let HotKey { hold, timeout } = workload;
     println!("{CLIENTS} clients on one key for {time:?}: {hold:?} hold, {timeout:?} timeout");
     options.for_each_store(async |store| measure(store, workload, time).await).await;
@@ -30,13 +31,15 @@ async fn measure(store: &Store, workload: HotKey, time: Duration) {
     let clients = store::clients(&store.url, CLIENTS);
     let run = async |count: usize, time| {
         let results = workload.run(&clients[..count], time).await.expect("the workload failed");
-        assert_eq!(results.faults, Faults::default(), "safety violation during the benchmark");
+        assert_eq!(results.faults, Violations::default(), "safety violation during the benchmark");
         results
     };
     run(CLIENTS, WARM_UP).await;
     let alone = run(1, REFERENCE_DURATION).await.rate();
     let results = run(CLIENTS, time).await;
-    let (rate, wait, index) = (results.rate(), results.longest_wait, results.fairness());
+    let rate = results.rate();
+    let wait = results.longest_wait;
+    let index = results.fairness();
     let rate_target = format!("at least {:.0}, 80 % of one client's {alone:.0}", alone * 0.8);
     target::print("grants/s", &format!("{rate:.0}"), Some((&rate_target, rate >= alone * 0.8)));
     target::print("timeouts", &results.timeouts.to_string(), Some(("none", results.timeouts == 0)));

@@ -51,7 +51,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conformance_tests::measure::{Floor, ROUNDS, Workload, compare, table};
+use conformance_tests::measure::{Baseline, ROUNDS, Workload, compare, table};
 use conformance_tests::servers::keep_data_on_disk;
 use lockkit_core::DistributedLock;
 
@@ -273,7 +273,7 @@ async fn measure_batches() {
 async fn measure(
     title: &str,
     workloads: &[Workload],
-    baseline: Arc<dyn Floor>,
+    baseline: Arc<dyn Baseline>,
     lock: Arc<dyn DistributedLock>,
 ) {
     let mut lines = Vec::new();

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use lockkit_core::{DistributedLock, Memory, Token};
 
 #[derive(Default)]
@@ -18,19 +18,19 @@ struct MapBaseline(Arc<Mutex<Map>>);
 
 struct MapClient(Arc<Mutex<Map>>);
 
-pub(crate) fn baseline_and_lock() -> (Arc<dyn Floor>, Arc<dyn DistributedLock>) {
+pub(crate) fn baseline_and_lock() -> (Arc<dyn Baseline>, Arc<dyn DistributedLock>) {
     (Arc::new(MapBaseline(Arc::default())), Arc::new(Memory::new()))
 }
 
 #[async_trait]
-impl Floor for MapBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for MapBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(MapClient(Arc::clone(&self.0)))
     }
 }
 
 #[async_trait]
-impl Bare for MapClient {
+impl BaselineClient for MapClient {
     async fn acquire(&mut self, key: &str) -> bool {
         let mut map = self.0.lock().expect("mutex poisoned");
         if map.held.contains_key(key) {

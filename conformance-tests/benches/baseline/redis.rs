@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use conformance_tests::servers::Redis;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Token};
@@ -46,7 +46,7 @@ impl Fixture {
         Arc::new(RedisLock::from_url(&url).expect("invalid URL"))
     }
 
-    pub(crate) async fn baseline(&self) -> Arc<dyn Floor> {
+    pub(crate) async fn baseline(&self) -> Arc<dyn Baseline> {
         let client = redis::Client::open(self.url.as_str()).expect("invalid URL");
         // The default response timeout is short enough for a busy machine to abort the run.
         let config =
@@ -71,14 +71,14 @@ struct RedisClient {
 }
 
 #[async_trait]
-impl Floor for RedisBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for RedisBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(RedisClient { baseline: self.clone(), token: String::new() })
     }
 }
 
 #[async_trait]
-impl Bare for RedisClient {
+impl BaselineClient for RedisClient {
     async fn acquire(&mut self, key: &str) -> bool {
         self.token = Token::new().to_string();
         let mut set = redis::cmd("SET");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use conformance_tests::servers::{MariaDb, Postgres};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Token};
@@ -69,7 +69,7 @@ impl Fixture {
         Arc::new(SqlLock::from_url(&url.expect("invalid URL")).expect("invalid URL"))
     }
 
-    pub(crate) fn baseline(&self, strategy: &str) -> Arc<dyn Floor> {
+    pub(crate) fn baseline(&self, strategy: &str) -> Arc<dyn Baseline> {
         let index =
             STRATEGIES.iter().position(|known| *known == strategy).expect("unknown strategy");
         let url = self.url.clone();
@@ -102,13 +102,15 @@ macro_rules! baseline {
         }
 
         #[async_trait]
-        impl Floor for $baseline {
-            async fn open(&self) -> Box<dyn Bare> {
+        impl Baseline for $baseline {
+            async fn open(&self) -> Box<dyn BaselineClient> {
                 let open = || async {
                     <$connection>::connect(&self.url).await.expect("failed to connect")
                 };
-                let (connection, side_connection) = (open().await, open().await);
-                let (sql, token) = (self.sql, Token::new());
+                let connection = open().await;
+                let side_connection = open().await;
+                let sql = self.sql;
+                let token = Token::new();
                 Box::new(Session { connection, side_connection, sql, token, version: 0 })
             }
         }
@@ -150,7 +152,7 @@ macro_rules! baseline {
         }
 
         #[async_trait]
-        impl Bare for Session<$connection> {
+        impl BaselineClient for Session<$connection> {
             async fn acquire(&mut self, key: &str) -> bool {
                 self.token = Token::new();
                 for statement in self.sql.acquire {

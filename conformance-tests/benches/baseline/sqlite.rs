@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use lockkit_core::{DistributedLock, LockExt, Settings, Token};
 use lockkit_sql::SqliteLock;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
@@ -57,7 +57,7 @@ struct SqliteClient {
 
 pub(crate) async fn baseline_and_lock(
     fixture: &Fixture,
-) -> (Arc<dyn Floor>, Arc<dyn DistributedLock>) {
+) -> (Arc<dyn Baseline>, Arc<dyn DistributedLock>) {
     let lock = SqliteLock::open(fixture.file(), Settings::default()).expect("invalid path");
     // Let lockkit create the file, which sets the page size and journal mode.
     let guard = lock.acquire("measure:first").await.expect("acquire failed");
@@ -78,14 +78,14 @@ async fn connect(file: &Path) -> SqliteConnection {
 }
 
 #[async_trait]
-impl Floor for SqliteBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for SqliteBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(SqliteClient { connection: Arc::clone(&self.0), token: Token::new() })
     }
 }
 
 #[async_trait]
-impl Bare for SqliteClient {
+impl BaselineClient for SqliteClient {
     async fn acquire(&mut self, key: &str) -> bool {
         self.token = Token::new();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is before 1970");

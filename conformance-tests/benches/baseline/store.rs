@@ -37,7 +37,8 @@ pub(crate) struct Store {
 impl Options {
     /// Parses the arguments that follow the benchmark's name.
     pub(crate) fn parse(args: &[String]) -> Result<Self, String> {
-        let (mut options, mut args) = (Self::default(), args.iter());
+        let mut options = Self::default();
+        let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or_else(|| format!("`{arg}` needs a value"));
             let number = |text: &String| {
@@ -77,7 +78,8 @@ impl Options {
                 let strategy = strategy.map(|strategy| format!("strategy={strategy}"));
                 let params: Vec<_> = strategy.into_iter().chain(self.params.clone()).collect();
                 let params = params.join("&");
-                let (name, url) = (with_params(backend, &params), with_params(&url, &params));
+                let name = with_params(backend, &params);
+                let url = with_params(&url, &params);
                 measure(&Store { name, url }).await;
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conformance_tests::async_trait;
-use conformance_tests::measure::{Bare, Floor};
+use conformance_tests::measure::{Baseline, BaselineClient};
 use conformance_tests::servers::Zookeeper;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Token};
@@ -46,13 +46,13 @@ impl Fixture {
         Client::connect(&self.host).await.expect("failed to connect")
     }
 
-    pub(crate) async fn baseline(&self) -> Arc<dyn Floor> {
+    pub(crate) async fn baseline(&self) -> Arc<dyn Baseline> {
         Arc::new(DirectBaseline(self.client().await))
     }
 
     /// Creates a baseline that uses the lock built into `zookeeper-client`. With `awaited`, a
     /// release waits for the server's response, as it does in lockkit.
-    pub(crate) async fn recipe(&self, awaited: bool) -> Arc<dyn Floor> {
+    pub(crate) async fn recipe(&self, awaited: bool) -> Arc<dyn Baseline> {
         Arc::new(RecipeBaseline { client: self.client().await, awaited })
     }
 }
@@ -68,17 +68,17 @@ struct DirectClient {
 }
 
 #[async_trait]
-impl Floor for DirectBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for DirectBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(DirectClient { client: self.0.clone(), held: String::new() })
     }
 }
 
 #[async_trait]
-impl Bare for DirectClient {
+impl BaselineClient for DirectClient {
     async fn acquire(&mut self, key: &str) -> bool {
-        let (lock, node_prefix) =
-            (format!("/direct:{key}"), format!("/direct:{key}/_c_{}-lock-", Token::new()));
+        let node_prefix = format!("/direct:{key}/_c_{}-lock-", Token::new());
+        let lock = format!("/direct:{key}");
         loop {
             let create = self.client.create(&node_prefix, &[], &NODE);
             let list = self.client.list_children(&lock);
@@ -114,14 +114,14 @@ struct RecipeClient {
 }
 
 #[async_trait]
-impl Floor for RecipeBaseline {
-    async fn open(&self) -> Box<dyn Bare> {
+impl Baseline for RecipeBaseline {
+    async fn open(&self) -> Box<dyn BaselineClient> {
         Box::new(RecipeClient { client: self.client.clone(), awaited: self.awaited, held: None })
     }
 }
 
 #[async_trait]
-impl Bare for RecipeClient {
+impl BaselineClient for RecipeClient {
     async fn acquire(&mut self, key: &str) -> bool {
         let lock = format!("/recipe:{key}");
         let prefix = LockPrefix::new_curator(&lock, "lock-").expect("invalid lock prefix");

@@ -10,8 +10,8 @@ use std::process::{Command, ExitCode, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use conformance_tests::servers::{Fault, Program, Redis, Resp, Result, Started};
-use conformance_tests::{Case, Midway, Plan, Subject, async_trait};
+use conformance_tests::servers::{Program, Redis, Resp, Result, ServerError, Started};
+use conformance_tests::{Case, MidRunFault, Plan, Subject, async_trait};
 use lockkit_core::testing::{self, Faulty, Op};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Memory, Stage};
@@ -60,22 +60,22 @@ impl Subject for WithServer {
         Ok(Some(Started::new(format!("memory:{{space}}-{}", server.port()), server)))
     }
 
-    fn midway(&self) -> Option<Midway> {
+    fn midway(&self) -> Option<MidRunFault> {
         let act = |started: &Started| {
             log_event("midway")?;
             if is_enabled("fail-midway") {
-                return Err(Fault::new("simulated mid-run failure"));
+                return Err(ServerError::new("simulated mid-run failure"));
             }
-            let server = started.servers::<Redis>().ok_or_else(|| Fault::new("no Redis"))?;
+            let server = started.servers::<Redis>().ok_or_else(|| ServerError::new("no Redis"))?;
             server.command(&["SET", "midway", "1"]).map(drop)
         };
-        Some(Midway { name: "cancel::of_this_subject", act })
+        Some(MidRunFault { name: "cancel::of_this_subject", act })
     }
 
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         let read_marker = || -> Result<String> {
             let port = url.rest().rsplit('-').next().and_then(|port| port.parse().ok());
-            let port: u16 = port.ok_or_else(|| Fault::new("no port"))?;
+            let port: u16 = port.ok_or_else(|| ServerError::new("no port"))?;
             let mut server = Resp::tcp(([127, 0, 0, 1], port).into())?;
             Ok(server.call(&["EXISTS", "midway"])?.text())
         };

@@ -79,7 +79,8 @@ async fn forgotten_acquire_of_a_free_key(t: Test) {
 
 async fn forgotten_acquire_of_a_held_key(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (client, holder) = (t.client().await, t.client().await);
+    let client = t.client().await;
+    let holder = t.client().await;
     for polls in 0..50 {
         let key = t.key("a");
         let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
@@ -101,7 +102,8 @@ async fn forgotten_acquire_of_a_held_key(t: Test) {
 
 async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(50)));
     let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
     let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
@@ -116,7 +118,8 @@ async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
 
 async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(20)));
     let acquire = client.acquire(t.short_request(&key).timeout(Duration::from_secs(60)));
     let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
@@ -130,7 +133,9 @@ async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
 }
 
 async fn waiter_polled_after_its_timeout_fails(t: Test) {
-    let (key, client, holder) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let holder = t.client().await;
     let guard = must_acquire(&*holder, t.request(&key)).await;
     let acquire = client.acquire(t.request(&key).timeout(WAIT));
     let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
@@ -143,7 +148,9 @@ async fn waiter_polled_after_its_timeout_fails(t: Test) {
 }
 
 async fn unpolled_waiter_does_not_block_others(t: Test) {
-    let (a, b, c) = (t.client().await, t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     for other in [&b, &c] {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request(&key)).await;
@@ -206,7 +213,8 @@ async fn runtime_shutdown_during_an_acquire(t: Test) {
 
 async fn runtime_shutdown_during_a_wait(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (client, holder) = (t.client().await, t.client().await);
+    let client = t.client().await;
+    let holder = t.client().await;
     for polls in 1..4 {
         let key = t.key("a");
         let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
@@ -222,7 +230,8 @@ async fn runtime_shutdown_during_a_wait(t: Test) {
 
 async fn forgotten_guard_with_max_hold(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).max_hold(t.short_ttl() * 2)).await;
     let lost = guard.lost();
     std::mem::forget(guard);
@@ -235,7 +244,8 @@ async fn forgotten_guard_with_max_hold(t: Test) {
 
 async fn forgotten_release(t: Test) {
     let rival = Rival::connect(&t).await;
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let request = t.request(&key).ttl(t.long_ttl()).op_timeout(WAIT);
     let guard = Arc::new(must_acquire(&*client, request).await);
     client.next(Op::Release, Fault::Delay(Duration::from_millis(50)));
@@ -257,7 +267,8 @@ async fn forgotten_release(t: Test) {
 /// A request on a closed client must not leave a connection open, whatever its result. Dropping the
 /// client may not close that connection, because a leaked future keeps the client alive.
 async fn inspecting_through_a_closed_client_leaks_nothing(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     std::mem::forget(client.acquire(t.request(&key)));
     release(&guard).await;

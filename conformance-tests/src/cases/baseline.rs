@@ -19,14 +19,16 @@ case_group! { "baseline";
 async fn leaves_the_key_free(t: Test) {
     let client = t.client().await;
     let cycles = |key: String| {
-        let (client, key) = (client.clone(), Key::new(key).expect("invalid key"));
+        let client = client.clone();
+        let key = Key::new(key).expect("invalid key");
         async move {
             for _ in 0..3 {
                 client.bare(key.clone()).await.expect("the baseline operation failed");
             }
         }
     };
-    let (a, b) = (t.key("a"), t.key("b"));
+    let a = t.key("a");
+    let b = t.key("b");
     tokio::join!(cycles(a.clone()), cycles(b.clone()));
     for key in [a, b] {
         release(&must_acquire(&*client, t.request(&key)).await).await;

@@ -176,7 +176,7 @@ async fn lost_responses_cost_no_member_its_key(t: Test) {
     let (client, network) = t.proxied_client().await;
     let observer = t.client().await;
     let lose_responses = async || {
-        network.each(|proxy| proxy.swallow(Toward::Client));
+        network.each(|proxy| proxy.blackhole(Toward::Client));
         tokio::time::sleep(stretched(Duration::from_millis(300))).await;
         network.heal();
     };

@@ -56,7 +56,9 @@ async fn works_inside_and_outside_of_runtimes(t: Test) {
     let keys = [t.key("a"), t.key("b")];
     let lock = Lock::new(t.client().await);
     for context in ["plain thread", "current-thread runtime", "multi-thread runtime"] {
-        let (lock, t, keys) = (lock.clone(), t.clone(), keys.clone());
+        let lock = lock.clone();
+        let t = t.clone();
+        let keys = keys.clone();
         on_a_thread(move || match context {
             "plain thread" => exercise_api(&lock, &t, &keys),
             "current-thread runtime" => {
@@ -73,9 +75,12 @@ async fn works_inside_and_outside_of_runtimes(t: Test) {
 }
 
 async fn acquire_waits_and_times_out(t: Test) {
-    let (key, holder, lock) = (t.key("a"), t.client().await, Lock::new(t.client().await));
+    let key = t.key("a");
+    let holder = t.client().await;
+    let lock = Lock::new(t.client().await);
     let guard = must_acquire(&*holder, t.request(&key)).await;
-    let (waiter, request) = (lock.clone(), t.request(&key));
+    let waiter = lock.clone();
+    let request = t.request(&key);
     let short_wait = request.clone().timeout(Duration::from_millis(200));
     let start = Instant::now();
     let refusal = on_a_thread(move || waiter.acquire(short_wait).map(drop)).await;
@@ -94,8 +99,11 @@ async fn acquire_waits_and_times_out(t: Test) {
 }
 
 async fn with_holds_the_key_during_the_work(t: Test) {
-    let (key, other, lock) = (t.key("a"), t.client().await, Lock::new(t.client().await));
-    let (request, hold_time) = (t.short_request(&key), t.short_ttl() * 3 / 2);
+    let key = t.key("a");
+    let other = t.client().await;
+    let lock = Lock::new(t.client().await);
+    let request = t.short_request(&key);
+    let hold_time = t.short_ttl() * 3 / 2;
     let (sender, working) = tokio::sync::oneshot::channel();
     let (checked, was_checked) = std::sync::mpsc::channel();
     let worker = lock.clone();
@@ -123,8 +131,10 @@ async fn with_holds_the_key_during_the_work(t: Test) {
 }
 
 async fn panic_releases(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
-    let (lock, request) = (Lock::new(Arc::clone(&client)), t.request(&key).ttl(t.long_ttl()));
+    let key = t.key("a");
+    let client = t.client().await;
+    let lock = Lock::new(Arc::clone(&client));
+    let request = t.request(&key).ttl(t.long_ttl());
     let panicked = on_a_thread(move || {
         let work = || lock.with(request, |_guard| panic!("deliberate panic"));
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err()
@@ -136,8 +146,9 @@ async fn panic_releases(t: Test) {
 }
 
 async fn leads_again_after_a_loss(t: Test) {
-    let (key, lock, section) =
-        (t.key("a"), Lock::new(t.client().await), CriticalSection::default());
+    let key = t.key("a");
+    let lock = Lock::new(t.client().await);
+    let section = CriticalSection::default();
     let request = t.request(&key).max_hold(t.short_ttl() / 2);
     let leading = on_a_thread(move || {
         let mut terms = 0;
@@ -157,7 +168,9 @@ async fn leads_again_after_a_loss(t: Test) {
 }
 
 async fn observer_sees_each_holder(t: Test) {
-    let (key, client, observer) = (t.key("a"), t.client().await, Lock::new(t.client().await));
+    let key = t.key("a");
+    let client = t.client().await;
+    let observer = Lock::new(t.client().await);
     let mut holders = observer.observe(Key::new(&key).expect("invalid key"));
     let (holders, free) = on_a_thread(move || {
         let free = holders.next();
@@ -176,7 +189,9 @@ async fn observer_sees_each_holder(t: Test) {
 }
 
 async fn killed_worker_frees_the_key(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     child.send(Instruction::Work { id: "a".into(), request: t.child_request(&key) }).await;
     child.wait_for("a", "working", WAIT_LIMIT).await;
     child.assert_excludes(&*client, t.short_request(&key), "the worker holds the key").await;
@@ -195,7 +210,9 @@ async fn killed_worker_frees_the_key(t: Test) {
 }
 
 async fn paused_worker_detects_its_loss(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     child.send(Instruction::Work { id: "a".into(), request: t.child_request(&key) }).await;
     child.wait_for("a", "working", WAIT_LIMIT).await;
     child.pause().await;

@@ -54,7 +54,8 @@ pub(super) async fn wait_until_idle(client: &Client, why: &str) {
 }
 
 async fn acquire_of_a_free_key(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
         let key = t.key("a");
         let acquire = a.acquire(t.request_with_mode(&key, mode).ttl(t.long_ttl()));
@@ -70,7 +71,8 @@ async fn acquire_of_a_free_key(t: Test, mode: Mode) {
 }
 
 async fn acquire_of_a_held_key(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
         let key = t.key("a");
         let guard =
@@ -92,7 +94,8 @@ async fn acquire_of_a_held_key(t: Test, mode: Mode) {
 
 /// The holder releases during the wait, so that some cancellations coincide with the grant.
 async fn wait_that_races_with_a_release(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 1..MAX_POLLS {
         let key = t.key("a");
         let guard =
@@ -117,7 +120,8 @@ async fn wait_that_races_with_a_release(t: Test, mode: Mode) {
 }
 
 async fn cancel_in_flight(t: &Test, mode: Mode, fault: Fault) {
-    let (a, b) = (t.faulty().await, t.client().await);
+    let a = t.faulty().await;
+    let b = t.client().await;
     for polls in 1..4 {
         let key = t.key("a");
         a.next(Op::Attempt(Stage::First), fault.clone());
@@ -140,7 +144,8 @@ async fn response_in_flight(t: Test, mode: Mode) {
 }
 
 async fn release_at_each_poll(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 1..MAX_POLLS {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request_with_mode(&key, mode).ttl(t.long_ttl())).await;
@@ -159,7 +164,8 @@ async fn release_at_each_poll(t: Test, mode: Mode) {
 }
 
 async fn release_in_flight(t: Test) {
-    let (a, b) = (t.faulty().await, t.client().await);
+    let a = t.faulty().await;
+    let b = t.client().await;
     for fault in [Fault::Delay, Fault::DelayAnswer] {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
@@ -178,7 +184,8 @@ async fn release_in_flight(t: Test) {
 }
 
 async fn try_at_each_poll(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
         let key = t.key("a");
         let request = t.request(&key).ttl(t.long_ttl());
@@ -193,7 +200,9 @@ async fn try_at_each_poll(t: Test) {
 }
 
 async fn waiter_does_not_block_its_successor(t: Test) {
-    let (a, b, c) = (t.client().await, t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     for successor in [&b, &c] {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
@@ -217,7 +226,9 @@ async fn waiter_does_not_block_its_successor(t: Test) {
 }
 
 async fn waiter_dropped_at_the_grant(t: Test) {
-    let (a, b, c) = (t.client().await, t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     for round in 0..20 {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
@@ -234,7 +245,9 @@ async fn waiter_dropped_at_the_grant(t: Test) {
 }
 
 async fn select_in_a_loop(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
     for _ in 0..40 {
         let wait = b.acquire(t.request(&key).ttl(t.long_ttl()));
@@ -250,12 +263,14 @@ async fn select_in_a_loop(t: Test) {
 }
 
 async fn random_cancellations_then_a_normal_acquire(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     let tasks: Vec<_> = (0..200)
         .map(|_| {
             let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()));
-            let (polls, timeout) =
-                (t.random(0..6) as usize, Duration::from_millis(t.random(0..100)));
+            let polls = t.random(0..6) as usize;
+            let timeout = Duration::from_millis(t.random(0..100));
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(timeout, poll_times(acquire, polls)).await;
             })
@@ -274,7 +289,9 @@ async fn random_cancellations_then_a_normal_acquire(t: Test) {
 }
 
 async fn drop_of_the_client_while_waiting(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let waiting = tokio::spawn(b.acquire(t.short_request(&key)));
     tokio::time::sleep(Duration::from_millis(50)).await;

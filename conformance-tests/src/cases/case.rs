@@ -16,10 +16,9 @@ use crate::servers::{self, clock};
 pub(crate) type CaseFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A requirement that a backend must meet for a case to apply.
-#[doc(alias = "requirement")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Need {
+pub enum Requirement {
     /// Fencing tokens.
     Fenced,
     /// A FIFO queue in the store.
@@ -58,7 +57,7 @@ pub enum Need {
     Batches,
 }
 
-impl Need {
+impl Requirement {
     /// Returns why `subject` at `url` does not meet this requirement, or `None` if it does.
     pub fn unmet(
         self,
@@ -75,7 +74,7 @@ impl Need {
             Self::ForcedRelease => Capability::ForcedRelease,
             Self::StoredReentrancy => Capability::StoredReentrancy,
             Self::Detach => Capability::Detach,
-            Self::Push => match subject.wakes() {
+            Self::Push => match subject.notifications() {
                 Ok(()) => Capability::Push,
                 Err(why) => return Some(why.to_owned()),
             },
@@ -134,7 +133,7 @@ pub(crate) enum Scope {
 #[derive(Clone)]
 pub struct Case {
     name: String,
-    needs: Vec<Need>,
+    needs: Vec<Requirement>,
     heavy: bool,
     scope: Scope,
     /// Finds a program or library that the case needs.
@@ -145,7 +144,7 @@ pub struct Case {
 impl Case {
     pub(crate) fn new(
         name: String,
-        needs: &[Need],
+        needs: &[Requirement],
         run: impl Fn(Test) -> CaseFuture + Send + Sync + 'static,
     ) -> Self {
         Self {
@@ -161,16 +160,16 @@ impl Case {
     /// Creates one case per mode, each of which also requires support for its mode.
     pub(crate) fn for_modes(
         name: &str,
-        needs: &[Need],
+        needs: &[Requirement],
         run: impl Fn(Test, Mode) -> CaseFuture + Send + Sync + Copy + 'static,
     ) -> Vec<Self> {
         let permit = Mode::Permit { limit: std::num::NonZeroU32::MIN };
         let modes = [
             ("exclusive", Mode::Exclusive, None),
-            ("shared", Mode::Shared, Some(Need::Shared)),
-            ("permit", permit, Some(Need::Permits)),
+            ("shared", Mode::Shared, Some(Requirement::Shared)),
+            ("permit", permit, Some(Requirement::Permits)),
         ];
-        let case = |(suffix, mode, need): (&str, Mode, Option<Need>)| {
+        let case = |(suffix, mode, need): (&str, Mode, Option<Requirement>)| {
             let needs: Vec<_> = needs.iter().copied().chain(need).collect();
             Self::new(format!("{name}/{suffix}"), &needs, move |t| run(t, mode))
         };
@@ -181,8 +180,10 @@ impl Case {
     /// There is none if the case needs no store, has no exclusive claim, or forms batches by its own
     /// load.
     pub(crate) fn batched(&self) -> Option<Self> {
-        let is_exclusive =
-            !self.needs.iter().any(|need| matches!(need, Need::Shared | Need::Permits));
+        let is_exclusive = !self
+            .needs
+            .iter()
+            .any(|need| matches!(need, Requirement::Shared | Requirement::Permits));
         if self.scope == Scope::Engine || !is_exclusive || self.heavy {
             return None;
         }
@@ -196,7 +197,7 @@ impl Case {
         };
         Some(Self {
             name: format!("{}/batched", self.name),
-            needs: [&self.needs[..], &[Need::Batches]].concat(),
+            needs: [&self.needs[..], &[Requirement::Batches]].concat(),
             run: Arc::new(run),
             ..self.clone()
         })
@@ -246,7 +247,7 @@ impl Case {
     }
 
     /// Returns the requirements that a backend must meet.
-    pub fn needs(&self) -> &[Need] {
+    pub fn needs(&self) -> &[Requirement] {
         &self.needs
     }
 
@@ -321,7 +322,7 @@ macro_rules! case_group {
         pub(super) fn cases() -> Vec<$crate::cases::case::Case> {
             let mut cases = Vec::new();
             $({
-                let needs = &[$($($crate::cases::case::Need::$need),*)?];
+                let needs = &[$($($crate::cases::case::Requirement::$need),*)?];
                 let name = concat!($group, "::", stringify!($name));
                 let variants = case_group!(@make name needs $name $($modes)?);
                 cases.extend(variants.into_iter()$(.map($crate::cases::case::Case::$tag))*);

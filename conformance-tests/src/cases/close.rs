@@ -22,7 +22,8 @@ case_group! { "close";
 }
 
 async fn refuses_new_claims(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     assert!(close(&client).await);
     expect_error(client.acquire(t.request(&key)).await, "acquire on a closed client");
     expect_error(client.try_acquire(t.request(&key)).await, "try_acquire on a closed client");
@@ -33,7 +34,8 @@ async fn refuses_new_claims(t: Test) {
 }
 
 async fn waits_for_cleanup(t: Test) {
-    let (client, other) = (t.client().await, t.client().await);
+    let client = t.client().await;
+    let other = t.client().await;
     let mut keys = Vec::new();
     for _ in 0..20 {
         let key = t.key("a");
@@ -49,7 +51,9 @@ async fn waits_for_cleanup(t: Test) {
 }
 
 async fn keeps_held_claims(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     assert!(close(&client).await);
     tokio::time::sleep(t.short_ttl() * 3).await;
@@ -86,7 +90,8 @@ async fn waiting_calls_continue(t: Test) {
 }
 
 async fn reports_unfinished_cleanup(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let guard = must_acquire(&*client, t.request(&key).ttl(t.long_ttl())).await;
     client.every(Op::Release, Fault::Refuse);
     drop(guard);

@@ -10,7 +10,7 @@ use crate::fixture::check::{must_acquire, release};
 use crate::fixture::context::{Test, close};
 use crate::fixture::network::Network;
 use crate::fixture::timing::stretched;
-use crate::servers::{Cut, Proxy, Stale};
+use crate::servers::{Disconnect, Proxy, Stale};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "connections";
@@ -24,7 +24,7 @@ case_group! { "connections";
 const IDLE: Duration = Duration::from_millis(1200);
 
 async fn try_succeeds_after_idle_connections_were_closed(t: Test) {
-    try_after(&t, |proxy| _ = proxy.cut(Cut::Finish)).await;
+    try_after(&t, |proxy| _ = proxy.disconnect(Disconnect::Finish)).await;
 }
 
 async fn try_succeeds_if_idle_connections_are_reset_on_use(t: Test) {
@@ -38,7 +38,9 @@ async fn try_succeeds_if_idle_connections_drop_traffic(t: Test) {
 /// Checks that the first call after `make_stale` gets the store's decision, on a free key and on a
 /// busy one.
 async fn try_after(t: &Test, make_stale: impl Fn(&Proxy)) {
-    let (free, busy, other) = (t.key("free"), t.key("busy"), t.client().await);
+    let free = t.key("free");
+    let busy = t.key("busy");
+    let other = t.client().await;
     let held = must_acquire(&*other, t.request(&busy).ttl(t.long_ttl())).await;
     let op_timeout = stretched(Duration::from_secs(4));
     let request = |key| t.request(key).ttl(t.long_ttl()).op_timeout(op_timeout);
@@ -60,7 +62,8 @@ async fn try_after(t: &Test, make_stale: impl Fn(&Proxy)) {
 }
 
 async fn handshake_may_take_longer_than_op_timeout(t: Test) {
-    let (op_timeout, handshake) = (Duration::from_millis(800), Duration::from_millis(1300));
+    let op_timeout = Duration::from_millis(800);
+    let handshake = Duration::from_millis(1300);
     let (network, url) = Network::intercept(t.url());
     network.each(|proxy| proxy.delay_handshakes(handshake));
     let separator = if url.contains('?') { '&' } else { '?' };

@@ -55,7 +55,9 @@ async fn assert_gone(contender: &mut Box<dyn Contender>, why: &str) {
 }
 
 async fn attempt_is_idempotent(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let mut contender = contend(&a, t.request_with_mode(&key, mode));
     let (first, _) = expect_grant(&mut contender, Stage::First).await;
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
@@ -76,7 +78,9 @@ async fn attempt_is_idempotent(t: Test, mode: Mode) {
 }
 
 async fn repeated_attempt_gives_a_full_ttl(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     let (_, first) = expect_grant(&mut contender, Stage::First).await;
     let granted = now();
@@ -96,7 +100,10 @@ async fn repeated_attempt_gives_a_full_ttl(t: Test, mode: Mode) {
 }
 
 async fn busy_try_leaves_nothing(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let mut tried = contend(&b, t.request(&key).ttl(t.long_ttl()));
     expect_busy(&mut tried, Stage::Try).await;
@@ -106,7 +113,8 @@ async fn busy_try_leaves_nothing(t: Test) {
 }
 
 async fn lease_counts_from_before_the_request(t: Test, mode: Mode) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let mut contender = contend(&client, t.request_with_mode(&key, mode));
     let before = now();
     let Attempt::Granted { lease, .. } =
@@ -136,11 +144,14 @@ async fn late_read_of_a_renewal_does_not_extend_the_lease(t: Test) {
 }
 
 async fn read_late(t: Test, renewal: bool) {
-    let (a, b) = (t.warm_client(t.normal_ttl()).await, t.client().await);
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.client().await;
     // Backends need different numbers of polls to send a request. Try several counts, so that one
     // run pauses after the request is sent and before its response is read.
     let spawn_check = |polls| {
-        let (t, a, b) = (t.clone(), Arc::clone(&a), Arc::clone(&b));
+        let t = t.clone();
+        let a = Arc::clone(&a);
+        let b = Arc::clone(&b);
         tokio::spawn(async move {
             if let Some((key, end)) = end_of_lease(&t, &a, renewal, polls).await {
                 assert_no_grant_before(&t, &b, &key, end).await;
@@ -201,7 +212,9 @@ async fn assert_no_grant_before(t: &Test, client: &Client, key: &str, end: BootI
 }
 
 async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     let end = now() + t.short_ttl() * 2;
@@ -225,7 +238,9 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
 }
 
 async fn renewal_never_creates(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let mut unsent = contend(&a, t.request_with_mode(&key, mode));
     assert_gone(&mut unsent, "the claim was never acquired").await;
     let mut contender = contend(&a, t.request_with_mode(&key, mode));
@@ -238,7 +253,9 @@ async fn renewal_never_creates(t: Test, mode: Mode) {
 }
 
 async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await);
+    let key = t.key("a");
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.client().await;
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     t.wait_for_expiry().await;
@@ -263,8 +280,9 @@ async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
 
 /// Simulates a power failure of the client: nothing renews, releases or cleans up the claim.
 async fn abandoned_claim_expires(t: Test, mode: Mode) {
-    let (key, a, b) =
-        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.warm_client(t.short_ttl()).await;
     let mut abandoned = contend(&a, t.short_request_with_mode(&key, mode));
     let (_, end) = expect_grant(&mut abandoned, Stage::First).await;
     drop(abandoned);
@@ -283,8 +301,10 @@ async fn abandoned_claim_expires(t: Test, mode: Mode) {
 }
 
 async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
-    let (key, a, b, c) =
-        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.client().await;
+    let c = t.client().await;
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     t.wait_for_expiry().await;
@@ -316,7 +336,9 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
 }
 
 async fn release_is_correct_in_every_state(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let mut contender = contend(&a, t.request_with_mode(&key, mode).ttl(t.long_ttl()));
     assert_eq!(
         send_release(&mut contender).await,
@@ -351,8 +373,10 @@ async fn release_is_correct_in_every_state(t: Test, mode: Mode) {
 }
 
 async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
-    let (key, a, b, c) =
-        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.client().await;
+    let c = t.client().await;
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     t.wait_for_expiry().await;
@@ -380,10 +404,13 @@ async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
 }
 
 async fn linger_keeps_the_key_for_the_given_time(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.short_ttl()).await;
     let mut contender = contend(&a, t.short_request(&key));
     expect_grant(&mut contender, Stage::First).await;
-    let (linger, start) = (t.short_ttl() * 2, now());
+    let linger = t.short_ttl() * 2;
+    let start = now();
     let Some(outcome) = contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed")
     else {
         // This store's leases end with the process, so it does not support `linger`. `lockkit-core`
@@ -408,7 +435,9 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
 }
 
 async fn incompatible_mode_is_a_configuration_error(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let three = std::num::NonZeroU32::new(3).expect("zero limit");
     let mut other = contend(&b, t.request(&key).permit(three));
@@ -427,7 +456,9 @@ async fn incompatible_mode_is_a_configuration_error(t: Test) {
 /// A dropped attempt has an unknown outcome. The following release must remove any claim it made.
 async fn call_dropped_at_each_poll(t: Test, mode: Mode) {
     // All rounds use one key, so that anything left by one round also blocks the next.
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     // Open the connections first, so that the polls below cover the attempt itself.
     release(&must_acquire(&*a, t.request_with_mode(&key, mode)).await).await;
     for polls in 0..100 {

@@ -56,11 +56,13 @@ async fn must_resume<L: DistributedLock + ?Sized>(lock: &L, ticket: &str) -> Gua
 
 /// The claim passes through three clients. The last one also has a waiter for the key.
 async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
-    let (key, rival, last) = (t.key("a"), t.faulty().await, t.faulty().await);
+    let key = t.key("a");
+    let rival = t.faulty().await;
+    let last = t.faulty().await;
     let clients: [Client; 3] = [t.client().await, t.client_with(PATIENT).await, last.clone()];
     let mut guard = must_acquire(&*clients[0], t.request_with_mode(&key, mode)).await;
-    let (identity, conflicting) =
-        ((guard.fence(), guard.key().clone(), mode), conflicting_mode(mode));
+    let identity = (guard.fence(), guard.key().clone(), mode);
+    let conflicting = conflicting_mode(mode);
     let mut waiters = Vec::new();
     for client in [&rival, &last] {
         let acquire = client.acquire(t.request_with_mode(&key, conflicting));
@@ -109,7 +111,9 @@ async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
 }
 
 async fn stale_ticket_does_not_affect_a_later_holder(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client_with(PATIENT).await, t.client().await);
+    let key = t.key("a");
+    let a = t.client_with(PATIENT).await;
+    let b = t.client().await;
     let conflicting = t.request_with_mode(&key, conflicting_mode(mode));
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
     let detached = now();
@@ -171,7 +175,9 @@ async fn shorter_ttl_of_a_resumed_claim_wakes_a_waiter(t: Test) {
 }
 
 async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client_with(PATIENT).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client_with(PATIENT).await;
     let queued = t.request_with_mode(&key, mode).ttl(t.long_ttl());
     let guard = must_acquire(&*a, queued.clone()).await;
     let ticket = must_detach(&guard).await;
@@ -184,7 +190,8 @@ async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {
 
     // A contender is not renewed, like the claim of a worker that has crashed.
     let old_claim = claim(&a, queued);
-    let (token, mut old) = (old_claim.token, a.contend(old_claim));
+    let token = old_claim.token;
+    let mut old = a.contend(old_claim);
     expect_grant(&mut old, Stage::First).await;
     old.linger(t.long_ttl(), REQUEST_TIMEOUT).await.expect("linger failed");
     let mut crashed = contend(&b, t.short_request_with_mode(&key, mode));
@@ -197,10 +204,14 @@ async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {
 
 /// Calls the backend directly, to deliver the detaching client's requests after the resume.
 async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = || t.request_with_mode(&key, mode);
     let old_claim = claim(&a, request());
-    let (token, ttl, mut old) = (old_claim.token, old_claim.ttl, a.contend(old_claim));
+    let token = old_claim.token;
+    let ttl = old_claim.ttl;
+    let mut old = a.contend(old_claim);
     let (fence, _) = expect_grant(&mut old, Stage::First).await;
     old.linger(ttl, REQUEST_TIMEOUT).await.expect("linger failed");
     let from = stored_tokens(&*old, token);
@@ -220,7 +231,8 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
 
     let conflicting = || t.request_with_mode(&key, conflicting_mode(mode));
     let waiting_claim = claim(&b, conflicting());
-    let (token, mut waiter) = (waiting_claim.token, b.contend(waiting_claim));
+    let token = waiting_claim.token;
+    let mut waiter = b.contend(waiting_claim);
     expect_busy(&mut waiter, Stage::First).await;
     expect_busy(&mut waiter, Stage::Wait).await;
     for (from, request, what) in [
@@ -243,12 +255,14 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
 }
 
 async fn concurrent_resumes_never_both_hold(t: Test) {
-    let (a, b) = (t.warm_client(t.normal_ttl()).await, t.warm_client(t.normal_ttl()).await);
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.warm_client(t.normal_ttl()).await;
     for _ in 0..5 {
         let guard = must_acquire(&*a, t.request(&t.key("a"))).await;
         let ticket = must_detach(&guard).await;
         let resumes = [&a, &b, &b].map(|client| {
-            let (client, ticket) = (Arc::clone(client), ticket.clone());
+            let client = Arc::clone(client);
+            let ticket = ticket.clone();
             tokio::spawn(async move { client.resume(&ticket).await })
         });
         let mut holders = Vec::new();
@@ -272,8 +286,10 @@ async fn concurrent_resumes_never_both_hold(t: Test) {
 }
 
 async fn from_an_exited_process_to_one_that_is_killed(t: Test) {
-    let (key, client) = (t.key("a"), t.client_with(PATIENT).await);
-    let (mut sender, mut worker) = (t.child().await, t.child_with(PATIENT).await);
+    let key = t.key("a");
+    let client = t.client_with(PATIENT).await;
+    let mut sender = t.child().await;
+    let mut worker = t.child_with(PATIENT).await;
     // Connect in advance, because the ticket is valid for only the short TTL.
     worker.acquire("first", t.child_request(&t.key("first"))).await;
     assert_eq!(worker.release("first").await.detail, "ok");
@@ -293,7 +309,9 @@ async fn from_an_exited_process_to_one_that_is_killed(t: Test) {
 }
 
 async fn resume_recovers_from_a_failed_request(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.faulty().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.faulty().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let ticket = must_detach(&guard).await;
     b.every(Op::Resume, Fault::Refuse);
@@ -313,7 +331,8 @@ async fn resume_recovers_from_a_failed_request(t: Test) {
 
 /// A cancelled resume either leaves the ticket valid or frees the key.
 async fn cancelled_resume_leaves_no_claim(t: Test) {
-    let (a, b) = (t.client().await, t.faulty().await);
+    let a = t.client().await;
+    let b = t.faulty().await;
     let detach = async |key: &str| {
         must_detach(&must_acquire(&*a, t.request(key).ttl(t.long_ttl())).await).await
     };
@@ -345,7 +364,9 @@ async fn cancelled_resume_leaves_no_claim(t: Test) {
 
 /// The store has executed the detach, but there will be no ticket.
 async fn cancelled_detach_releases_the_lock(t: Test) {
-    let (a, b, key) = (t.faulty().await, t.client().await, t.key("a"));
+    let a = t.faulty().await;
+    let b = t.client().await;
+    let key = t.key("a");
     let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
     a.next(Op::Linger, Fault::DelayAnswer(Duration::from_millis(700)));
     let sent = a.logged(|log| log.iter().any(|request| request.op == Op::Linger));
@@ -358,7 +379,9 @@ async fn cancelled_detach_releases_the_lock(t: Test) {
 }
 
 async fn refusal_keeps_the_lock(t: Test) {
-    let (a, b, is_supported) = (t.client().await, t.client().await, t.capabilities().detach);
+    let a = t.client().await;
+    let b = t.client().await;
+    let is_supported = t.capabilities().detach;
     let request = || t.request(&t.key("a"));
     let refused = if is_supported {
         let min_hold = request().min_hold(Duration::from_millis(1));
@@ -398,13 +421,16 @@ async fn refusal_keeps_the_lock(t: Test) {
 }
 
 async fn works_in_the_blocking_api(t: Test) {
-    let (a, b) = (Lock::new(t.client().await), Lock::new(t.client().await));
+    let a = Lock::new(t.client().await);
+    let b = Lock::new(t.client().await);
     // A ticket must preserve any key.
-    let (request, ttl) = (t.request(&t.key("é :/%.\n")), t.long_ttl());
+    let request = t.request(&t.key("é :/%.\n"));
+    let ttl = t.long_ttl();
     on_a_thread(move || {
         let guard = a.acquire(request.clone()).expect("acquire failed");
         let ticket = guard.detach().expect("detach failed");
-        let (key, fence) = (guard.key().clone(), guard.fence());
+        let key = guard.key().clone();
+        let fence = guard.fence();
         drop(guard);
         let ticket = b.resume(&ticket).expect("resume failed").detach().expect("detach failed");
         let resumed = b.resume_with_ttl(&ticket, ttl).expect("resume failed");

@@ -74,15 +74,16 @@ fn assert_events_allowing_waits(
     expected: &[(&'static str, usize)],
     slow: usize,
 ) {
-    let (expected, mut counts): (BTreeMap<_, _>, _) =
-        (expected.iter().copied().collect(), drain_and_count(events, key));
+    let expected: BTreeMap<_, _> = expected.iter().copied().collect();
+    let mut counts = drain_and_count(events, key);
     let waited = counts.remove("waiting").unwrap_or(0);
     assert!(waited <= slow, "{waited} `Waiting` events for {slow} slow responses");
     assert_eq!(counts, expected);
 }
 
 async fn acquire_and_release_are_one_event_each(t: Test, mode: lockkit_core::Mode) {
-    let (key, client) = (t.key("a"), t.warm_client(t.long_ttl()).await);
+    let key = t.key("a");
+    let client = t.warm_client(t.long_ttl()).await;
     let mut events = client.core().events();
     let mut slow = 0;
     for round in 0..6 {
@@ -100,7 +101,9 @@ async fn acquire_and_release_are_one_event_each(t: Test, mode: lockkit_core::Mod
 }
 
 async fn refusal_is_one_event(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let mut events = b.core().events();
     let (took, tried) = timed(b.try_acquire(t.request(&key))).await;
@@ -119,7 +122,9 @@ async fn refusal_is_one_event(t: Test) {
 }
 
 async fn wait_begins_once_and_ends_once(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let mut events = b.core().events();
     let waiting = b.acquire(t.short_request(&key).ttl(t.long_ttl()));
@@ -133,7 +138,9 @@ async fn wait_begins_once_and_ends_once(t: Test) {
 }
 
 async fn cancelled_wait_is_one_event(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let mut events = b.core().events();
     for _ in 0..3 {
@@ -148,7 +155,8 @@ async fn cancelled_wait_is_one_event(t: Test) {
 }
 
 async fn loss_is_one_event(t: Test) {
-    let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let client = t.warm_client(t.short_ttl()).await;
     let mut events = client.core().events();
     let (took, guard) = timed(must_acquire(&*client, t.short_request(&key).renew(false))).await;
     sleep_until(guard.deadline().expect("the claim is not held")).await;
@@ -163,7 +171,9 @@ async fn loss_is_one_event(t: Test) {
 }
 
 async fn forced_release_is_one_loss(t: Test) {
-    let (key, a, b) = (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await);
+    let key = t.key("a");
+    let a = t.warm_client(t.normal_ttl()).await;
+    let b = t.client().await;
     let mut events = a.core().events();
     let (took, guard) = timed(must_acquire(&*a, t.request(&key))).await;
     b.force_release(guard.key(), Which::Whoever).await.expect("force_release failed");
@@ -175,7 +185,8 @@ async fn forced_release_is_one_loss(t: Test) {
 }
 
 async fn reentry_has_its_own_event(t: Test) {
-    let (key, client) = (t.key("a"), t.warm_client(t.long_ttl()).await);
+    let key = t.key("a");
+    let client = t.warm_client(t.long_ttl()).await;
     let mut events = client.core().events();
     let request = || t.request(&key).ttl(t.long_ttl()).owner("job-7");
     let (took, first) = timed(must_acquire(&*client, request())).await;
@@ -187,7 +198,8 @@ async fn reentry_has_its_own_event(t: Test) {
 }
 
 async fn renewals_are_reported(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let mut events = client.core().events();
     let start = Instant::now();
     let guard = must_acquire(&*client, t.short_request(&key)).await;
@@ -204,7 +216,8 @@ async fn renewals_are_reported(t: Test) {
 }
 
 async fn failed_renewals_are_reported(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let mut events = client.core().events();
     let guard = must_acquire(&*client, t.request(&key)).await;
     client.every(Op::Renew, Fault::Refuse);
@@ -216,7 +229,8 @@ async fn failed_renewals_are_reported(t: Test) {
 }
 
 async fn outage_and_recovery_are_one_event_each(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let mut events = client.core().events();
     client.all(&Fault::Refuse);
     for _ in 0..3 {
@@ -228,7 +242,8 @@ async fn outage_and_recovery_are_one_event_each(t: Test) {
     eventually(Duration::from_secs(5), "cleanup finishes", || client.core().cleaning_up() == 0)
         .await;
     release(&must_acquire(&*client, t.short_request(&key)).await).await;
-    let (mut unavailable, mut available) = (0, 0);
+    let mut unavailable = 0;
+    let mut available = 0;
     while let Some(event) = events.try_recv() {
         unavailable += usize::from(matches!(event.kind, EventKind::Unavailable));
         available += usize::from(matches!(event.kind, EventKind::Available { .. }));
@@ -242,7 +257,9 @@ async fn outage_and_recovery_are_one_event_each(t: Test) {
 
 /// Derives gauges of held and waiting claims from the events, as a metrics exporter does.
 async fn gauges_return_to_zero(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     let mut events = client.core().events();
     release(&must_acquire(&*client, t.short_request(&key)).await).await;
     drop(must_acquire(&*client, t.short_request(&key)).await);
@@ -257,14 +274,16 @@ async fn gauges_return_to_zero(t: Test) {
     );
     let _ = tokio::time::timeout(Duration::from_millis(60), wait(10_000)).await;
     release(&guard).await;
-    let (request, task_client) = (t.short_request(&key), client.clone());
+    let request = t.short_request(&key);
+    let task_client = client.clone();
     let panicked = tokio::spawn(async move {
         let _guard = must_acquire(&*task_client, request).await;
         std::panic::resume_unwind(Box::new("deliberate panic"));
     });
     assert!(panicked.await.is_err());
     assert!(close(&client).await);
-    let (mut held, mut waits) = (0, BTreeMap::new());
+    let mut held = 0;
+    let mut waits = BTreeMap::new();
     while let Some(event) = events.try_recv() {
         let Some(claim) = &event.claim else { continue };
         match kind_name(&event) {

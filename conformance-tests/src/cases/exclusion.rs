@@ -31,7 +31,8 @@ case_group! { "exclusion";
 }
 
 async fn free_key_is_granted(t: Test, mode: Mode) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let requested = now();
     let guard =
         must_try_acquire(&*client, t.request_with_mode(&key, mode), "the key was never held").await;
@@ -46,7 +47,9 @@ async fn free_key_is_granted(t: Test, mode: Mode) {
 }
 
 async fn held_key_is_refused_and_free_after_release(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     assert_busy(&*b, t.request(&key), "another client holds it").await;
     release(&guard).await;
@@ -56,7 +59,9 @@ async fn held_key_is_refused_and_free_after_release(t: Test) {
 }
 
 async fn same_client_cannot_acquire_twice(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let same = Arc::clone(&a);
     for (what, client) in [("the same client", &a), ("its clone", &same), ("another client", &b)] {
@@ -86,10 +91,12 @@ impl RacyCounter {
 }
 
 async fn counter_stays_exact_with_a_hundred_tasks(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(4).await);
+    let key = t.key("a");
+    let clients = t.clients(4).await;
     let counter = Arc::new(RacyCounter::default());
     let tasks = (0..100).map(|n| {
-        let (client, counter) = (Arc::clone(&clients[n % clients.len()]), Arc::clone(&counter));
+        let client = Arc::clone(&clients[n % clients.len()]);
+        let counter = Arc::clone(&counter);
         let request = t.request(&key).timeout(Duration::from_secs(60));
         tokio::spawn(async move {
             for _ in 0..3 {
@@ -112,7 +119,8 @@ async fn counter_stays_exact_with_a_hundred_tasks(t: Test) {
 
 async fn race_for_key(clients: &[Client], t: &Test, key: &str) -> usize {
     let tries = clients.iter().map(|client| {
-        let (client, request) = (Arc::clone(client), t.request(key).ttl(t.long_ttl()));
+        let client = Arc::clone(client);
+        let request = t.request(key).ttl(t.long_ttl());
         tokio::spawn(async move { client.try_acquire(request).await.expect("try_acquire failed") })
     });
     let mut guards = Vec::new();
@@ -163,7 +171,9 @@ async fn one_of_ten_gets_an_expired_key(t: Test) {
 }
 
 async fn names_are_independent(t: Test) {
-    let (a, b, client) = (t.key("a"), t.key("b"), t.client().await);
+    let a = t.key("a");
+    let b = t.key("b");
+    let client = t.client().await;
     let first = must_acquire(&*client, t.request(&a)).await;
     let second = must_try_acquire(&*client, t.request(&b), "only another key is held").await;
     release(&first).await;
@@ -172,10 +182,12 @@ async fn names_are_independent(t: Test) {
 }
 
 async fn thousand_names_in_one_client(t: Test) {
-    let (client, other) = (t.client().await, t.client().await);
+    let client = t.client().await;
+    let other = t.client().await;
     let keys: Vec<String> = (0..1000).map(|_| t.key("n")).collect();
     let tasks = keys.iter().map(|key| {
-        let (client, request) = (Arc::clone(&client), t.request(key).ttl(t.long_ttl()));
+        let client = Arc::clone(&client);
+        let request = t.request(key).ttl(t.long_ttl());
         tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();
@@ -191,7 +203,8 @@ async fn thousand_names_in_one_client(t: Test) {
 }
 
 async fn guard_moves_between_threads(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     for _ in 0..50 {
         let guard = must_acquire(&*client, t.request(&key)).await;
         let guard = tokio::spawn(async move {
@@ -205,7 +218,8 @@ async fn guard_moves_between_threads(t: Test) {
 }
 
 async fn tokens_never_repeat(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(2).await);
+    let key = t.key("a");
+    let clients = t.clients(2).await;
     let mut seen = std::collections::HashSet::new();
     for client in &clients {
         for _ in 0..5000 {

@@ -31,7 +31,9 @@ case_group! { "expiry";
 }
 
 async fn unrenewed_claim_expires_after_its_ttl(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).renew(false)).await;
     let granted = now();
     let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
@@ -43,7 +45,8 @@ async fn unrenewed_claim_expires_after_its_ttl(t: Test, mode: Mode) {
 }
 
 async fn no_takeover_before_the_deadline(t: Test) {
-    let (a, b) = (t.warm_client(t.short_ttl()).await, t.warm_client(t.short_ttl()).await);
+    let a = t.warm_client(t.short_ttl()).await;
+    let b = t.warm_client(t.short_ttl()).await;
     for round in 0..3 {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
@@ -70,7 +73,9 @@ async fn no_takeover_before_the_deadline(t: Test) {
 }
 
 async fn killed_holder_frees_the_key(t: Test, mode: Mode) {
-    let (key, b, mut child) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.child().await);
+    let key = t.key("a");
+    let b = t.warm_client(t.short_ttl()).await;
+    let mut child = t.child().await;
     let mut request = t.child_request(&key);
     request.mode = mode;
     let requested = now();
@@ -122,7 +127,8 @@ async fn killed_holder_leaves_nothing_in_the_store(t: Test, mode: Mode) {
 async fn killed_in_any_phase(t: Test) {
     let client = t.client().await;
     for round in 0..6 {
-        let (key, mut child) = (t.key("a"), t.child().await);
+        let key = t.key("a");
+        let mut child = t.child().await;
         if round % 2 == 0 {
             child.send(Instruction::Churn { id: "a".into(), request: t.child_request(&key) }).await;
             child.wait_for("a", "round", WAIT_LIMIT).await;
@@ -148,7 +154,10 @@ async fn killed_in_any_phase(t: Test) {
 }
 
 async fn killed_waiter_loses_its_queue_position(t: Test) {
-    let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut child = t.child().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     // The child does not report that it is waiting. Allow time for its first request.
@@ -166,7 +175,9 @@ async fn killed_waiter_loses_its_queue_position(t: Test) {
 }
 
 async fn ttl_of_the_holder_applies(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).ttl(t.short_ttl() * 4).renew(false)).await;
     let deadline = guard.deadline().expect("the claim is not held");
     let rival = must_acquire(&*b, t.short_request(&key).ttl(t.short_ttl())).await;
@@ -175,7 +186,8 @@ async fn ttl_of_the_holder_applies(t: Test) {
 }
 
 async fn every_claim_has_a_ttl(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, Request::new(&key)).await;
     let remaining = guard.remaining();
     let default_ttl = Duration::from_secs(30);
@@ -207,7 +219,8 @@ async fn ttl_below_the_minimum_is_raised(t: Test) {
 }
 
 async fn ttl_from_url_or_request_is_renewed(t: Test) {
-    let (by_url, by_request) = (t.key("url"), t.key("request"));
+    let by_url = t.key("url");
+    let by_request = t.key("request");
     let other = t.client().await;
     let client = t.client_with(&format!("ttl={}ms", t.short_ttl().as_millis())).await;
     let first = must_acquire(&*client, Request::new(&by_url).op_timeout(OP_TIMEOUT)).await;

@@ -30,7 +30,10 @@ pub(super) async fn must_extend(guard: &Guard, why: &str) {
 }
 
 async fn outlives_the_original_ttl_and_still_expires(t: Test) {
-    let (key, ttl, a, b) = (t.key("a"), t.short_ttl(), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let ttl = t.short_ttl();
+    let a = t.faulty().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
     let expired = tokio::spawn(tokio::time::sleep(ttl + t.granularity()));
     while !expired.is_finished() {
@@ -52,9 +55,12 @@ async fn outlives_the_original_ttl_and_still_expires(t: Test) {
 }
 
 async fn fails_after_a_release_or_a_loss(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = t.request(&key).ttl(t.long_ttl());
-    let (lock, blocking_request) = (Lock::new(a.clone()), request.clone());
+    let lock = Lock::new(a.clone());
+    let blocking_request = request.clone();
     on_a_thread(move || {
         let guard = lock.acquire(blocking_request).expect("acquire failed");
         guard.extend().expect("failed to extend a held lock");
@@ -76,7 +82,9 @@ async fn fails_after_a_release_or_a_loss(t: Test) {
 }
 
 async fn is_limited_by_max_hold(t: Test) {
-    let (key, client, max_hold) = (t.key("a"), t.client().await, SLACK * 2);
+    let key = t.key("a");
+    let client = t.client().await;
+    let max_hold = SLACK * 2;
     let guard = must_acquire(&*client, t.request(&key).max_hold(max_hold)).await;
     let deadline = guard.deadline();
     let extend_until_lost = async {
@@ -91,7 +99,9 @@ async fn is_limited_by_max_hold(t: Test) {
 }
 
 async fn cancellation_or_failure_keeps_the_lock(t: Test) {
-    let (key, a, b) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let a = t.faulty().await;
+    let b = t.client().await;
     let op_timeout = SLACK * 2;
     let request = t.request(&key).ttl(t.normal_ttl()).op_timeout(op_timeout).renew(false);
     let guard = must_acquire(&*a, request).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Exchanged, Fault, Faulty, Op, Outcome};
+use lockkit_core::testing::{Fault, Faulty, LogEntry, Op, Outcome};
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Stage};
 
 use crate::cases::case::case_group;
@@ -34,8 +34,8 @@ case_group! { "faults";
     acquire_recovers_from_transient_errors engine;
 }
 
-fn logged_requests(client: &Faulty, guard: &Guard, op: Op) -> Vec<Exchanged> {
-    let matches = |e: &Exchanged| e.token == guard.token() && e.op == op;
+fn logged_requests(client: &Faulty, guard: &Guard, op: Op) -> Vec<LogEntry> {
+    let matches = |e: &LogEntry| e.token == guard.token() && e.op == op;
     client.log().into_iter().filter(matches).collect()
 }
 
@@ -45,7 +45,8 @@ async fn claim_survives_one_failed_renewal(t: Test) {
     let ttl = t.short_ttl() * 3;
     let other = t.client().await;
     let check = async |fault: Fault| {
-        let (key, client) = (t.key("a"), t.faulty().await);
+        let key = t.key("a");
+        let client = t.faulty().await;
         let guard = must_acquire(&*client, t.request(&key).ttl(ttl)).await;
         client.next(Op::Renew, fault.clone());
         tokio::time::sleep(ttl * 2).await;
@@ -62,7 +63,9 @@ async fn claim_survives_one_failed_renewal(t: Test) {
 }
 
 async fn expect_loss_at_the_deadline(t: &Test, fault: Fault) -> LossReason {
-    let (key, client, rival) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
+    let rival = t.client().await;
     client.every(Op::Renew, fault);
     let guard = must_acquire(&*client, t.short_request_with_default_op_timeout(&key)).await;
     let deadline = guard.deadline().expect("the claim is not held");
@@ -93,7 +96,8 @@ async fn hanging_renewals_cause_loss_at_the_deadline(t: Test) {
 
 /// The store extends the claim each time, but the client must not count an unacknowledged renewal.
 async fn lost_renewal_responses_cause_loss_at_the_deadline(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.every(Op::Renew, Fault::LoseAnswer);
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     let deadline = guard.deadline().expect("the claim is not held");
@@ -109,7 +113,8 @@ async fn lost_renewal_responses_cause_loss_at_the_deadline(t: Test) {
 }
 
 async fn renews_at_a_third_of_the_ttl(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let guard = must_acquire(&*client, t.short_request(&key).ttl(t.short_ttl() * 2)).await;
     tokio::time::sleep(t.short_ttl() * 8).await;
     let renewals = logged_requests(&client, &guard, Op::Renew);
@@ -125,7 +130,8 @@ async fn renews_at_a_third_of_the_ttl(t: Test) {
 const RESPONSE_DELAY: Duration = Duration::from_millis(250);
 
 async fn deadline_counts_from_acquire_send_time(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(RESPONSE_DELAY));
     let guard = must_acquire(&*client, t.request(&key)).await;
     let latest = now() + max_validity(t.normal_ttl()) - RESPONSE_DELAY;
@@ -139,7 +145,8 @@ async fn deadline_counts_from_acquire_send_time(t: Test) {
 }
 
 async fn deadline_counts_from_renewal_send_time(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     // A renewal times out after half of the remaining lease, which must far exceed the delay.
     let ttl = t.short_ttl() * 4;
     client.every(Op::Renew, Fault::DelayAnswer(RESPONSE_DELAY));
@@ -187,7 +194,8 @@ async fn no_renewal_after_the_release(t: Test) {
     client.every(Op::Release, Fault::DelayAnswer(Duration::from_millis(12)));
     let tasks: Vec<_> = (0..60)
         .map(|n| {
-            let (client, t) = (client.clone(), t.clone());
+            let client = client.clone();
+            let t = t.clone();
             tokio::spawn(async move {
                 for _ in 0..3 {
                     let key = t.key("a");
@@ -219,7 +227,9 @@ async fn no_renewal_after_the_release(t: Test) {
 }
 
 async fn nothing_is_sent_for_a_lost_claim(t: Test) {
-    let (key, client, rival) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
+    let rival = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     guard.lost().await;
     let next = must_acquire(&*rival, t.request(&key)).await;
@@ -237,7 +247,8 @@ async fn nothing_is_sent_for_a_lost_claim(t: Test) {
 
 /// The clock jumps, as it does when a suspended machine wakes, before any timer has fired.
 async fn loss_during_suspend_is_detected_immediately(t: Test) {
-    let (key, lock) = (t.key("a"), t.suspendable().await);
+    let key = t.key("a");
+    let lock = t.suspendable().await;
     let ttl = t.short_ttl() * 2;
     let guard = must_acquire(&*lock, t.short_request(&key).ttl(ttl)).await;
     lock.suspend_for(ttl / 2);
@@ -250,7 +261,8 @@ async fn loss_during_suspend_is_detected_immediately(t: Test) {
 }
 
 async fn permanent_error_is_returned_immediately(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::First), Fault::Deny);
     let request = t.short_request(&key).timeout(Duration::from_secs(10));
     let (took, result) = timed(client.acquire(request)).await;
@@ -267,7 +279,8 @@ async fn permanent_error_is_returned_immediately(t: Test) {
 }
 
 async fn refused_renewal_is_retried_until_the_deadline(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let ttl = t.short_ttl() * 4;
     client.every(Op::Renew, Fault::Refuse);
     let guard = must_acquire(&*client, t.short_request(&key).ttl(ttl)).await;
@@ -281,7 +294,8 @@ async fn refused_renewal_is_retried_until_the_deadline(t: Test) {
 }
 
 async fn transient_error_is_returned_at_the_timeout(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.all(&Fault::Refuse);
     let wait = Duration::from_millis(700);
     let (took, result) = in_time(wait, client.acquire(t.short_request(&key).timeout(wait))).await;
@@ -302,7 +316,8 @@ async fn transient_error_is_returned_at_the_timeout(t: Test) {
 }
 
 async fn acquire_recovers_from_transient_errors(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::First), Fault::Refuse);
     client.next(Op::Attempt(Stage::Wait), Fault::Refuse);
     let guard = within(

@@ -49,14 +49,18 @@ impl TokenHistory {
 }
 
 async fn increases_across_releases(t: Test, mode: Mode) {
-    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..30 {
         tokens.cycle(&client, t.request_with_mode(&key, mode), "a release").await;
     }
 }
 
 async fn increases_across_clients(t: Test) {
-    let (key, clients, mut tokens) = (t.key("a"), t.clients(3).await, TokenHistory::default());
+    let key = t.key("a");
+    let clients = t.clients(3).await;
+    let mut tokens = TokenHistory::default();
     for round in 0..15 {
         let client = &clients[round % clients.len()];
         tokens.cycle(client, t.request(&key), "a release by another client").await;
@@ -64,8 +68,10 @@ async fn increases_across_clients(t: Test) {
 }
 
 async fn increases_across_expiry(t: Test) {
-    let (key, a, b, mut tokens) =
-        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..2 {
         let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
         tokens.add(guard.fence(), "a release");
@@ -74,8 +80,10 @@ async fn increases_across_expiry(t: Test) {
 }
 
 async fn increases_across_forced_release(t: Test) {
-    let (key, a, b, mut tokens) =
-        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..3 {
         let guard = must_acquire(&*a, t.request(&key)).await;
         tokens.add(guard.fence(), "a release");
@@ -85,7 +93,9 @@ async fn increases_across_forced_release(t: Test) {
 }
 
 async fn increases_across_a_crash(t: Test) {
-    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..2 {
         let mut child = t.child().await;
         let granted = child.acquire("a", t.child_request(&key)).await;
@@ -96,7 +106,8 @@ async fn increases_across_a_crash(t: Test) {
 }
 
 async fn increases_across_reconnects(t: Test) {
-    let (key, mut tokens) = (t.key("a"), TokenHistory::default());
+    let key = t.key("a");
+    let mut tokens = TokenHistory::default();
     // The memory store exists only while it has a client, so keep one open.
     let idle = t.client().await;
     for _ in 0..4 {
@@ -110,8 +121,10 @@ async fn increases_across_reconnects(t: Test) {
 }
 
 async fn increases_across_failed_attempts(t: Test) {
-    let (key, a, b, mut tokens) =
-        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..20 {
         let guard = must_acquire(&*a, t.request(&key)).await;
         tokens.add(guard.fence(), "failed attempts");
@@ -135,7 +148,9 @@ async fn increases_across_failed_attempts(t: Test) {
 }
 
 async fn increases_across_readers_and_writers(t: Test) {
-    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut tokens = TokenHistory::default();
     for _ in 0..5 {
         tokens.cycle(&client, t.request(&key), "a reader").await;
         tokens.cycle(&client, t.request(&key).shared(), "a writer").await;
@@ -143,7 +158,9 @@ async fn increases_across_readers_and_writers(t: Test) {
 }
 
 async fn increases_across_incompatible_modes(t: Test) {
-    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut tokens = TokenHistory::default();
     for limit in [3, 1, 2].map(|n| NonZeroU32::new(n).expect("zero limit")) {
         tokens.cycle(&client, t.request(&key), "permits").await;
         tokens.cycle(&client, t.request(&key).owner("me"), "a claim without an owner").await;
@@ -152,8 +169,10 @@ async fn increases_across_incompatible_modes(t: Test) {
 }
 
 async fn each_reader_has_its_own_token(t: Test) {
-    let (key, a, b, mut tokens) =
-        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut tokens = TokenHistory::default();
     let mut readers = Vec::new();
     for client in [&a, &b, &a, &b] {
         let reader = must_acquire(&**client, t.request(&key).shared()).await;
@@ -167,8 +186,10 @@ async fn each_reader_has_its_own_token(t: Test) {
 }
 
 async fn each_permit_has_its_own_token(t: Test) {
-    let (key, a, b, mut tokens) =
-        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut tokens = TokenHistory::default();
     let limit = std::num::NonZeroU32::new(4).expect("zero limit");
     let mut permits = Vec::new();
     for client in [&a, &b, &a, &b] {
@@ -183,7 +204,9 @@ async fn each_permit_has_its_own_token(t: Test) {
 }
 
 async fn expired_holder_has_a_lower_token(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let stale = must_acquire(&*a, t.short_request(&key).renew(false)).await;
     sleep_until(stale.deadline().expect("the claim is not held")).await;
     let next = must_acquire(&*b, t.short_request(&key)).await;

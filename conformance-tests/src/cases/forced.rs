@@ -42,7 +42,9 @@ async fn assert_loss_reported(t: &Test, guard: &Guard) {
 }
 
 async fn loss_is_reported_within_a_third_of_the_ttl(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
     assert!(force(&b, &guard, Which::Whoever).await, "force_release found no holder");
     assert_loss_reported(&t, &guard).await;
@@ -50,7 +52,9 @@ async fn loss_is_reported_within_a_third_of_the_ttl(t: Test, mode: Mode) {
 }
 
 async fn key_is_free_at_once(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
     force(&b, &guard, Which::Whoever).await;
     let next = must_try_acquire(&*b, t.request(&key), "the key was force-released").await;
@@ -59,7 +63,8 @@ async fn key_is_free_at_once(t: Test) {
 }
 
 async fn free_key_has_nothing_to_release(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     release(&guard).await;
     for which in [Which::Whoever, Which::Token(guard.token())] {
@@ -77,7 +82,9 @@ async fn free_key_has_nothing_to_release(t: Test) {
 }
 
 async fn by_token(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
     assert!(!force(&b, &guard, Which::Token(Token::new())).await, "an unrelated token matched");
     assert_excludes([&guard], &*b, t.short_request(&key), "the forced release named another token")
@@ -90,7 +97,9 @@ async fn by_token(t: Test) {
 }
 
 async fn by_fencing_token(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let old = must_acquire(&*a, t.short_request(&key)).await;
     release(&old).await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
@@ -109,7 +118,10 @@ async fn by_fencing_token(t: Test) {
 }
 
 async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     // With the long TTL, no renewal detects the loss before the release.
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).ttl(t.long_ttl())).await;
     force(&b, &guard, Which::Whoever).await;
@@ -134,7 +146,10 @@ async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
 }
 
 async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
     force(&b, &guard, Which::Whoever).await;
     let request = t.short_request_with_mode(&key, conflicting_mode(mode)).renew(false);
@@ -153,7 +168,9 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
 }
 
 async fn renewal_does_not_recreate(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
     force(&b, &guard, Which::Whoever).await;
     assert_loss_reported(&t, &guard).await;
@@ -161,7 +178,9 @@ async fn renewal_does_not_recreate(t: Test) {
 }
 
 async fn loss_is_final_after_reacquiring(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
     force(&b, &guard, Which::Whoever).await;
     assert_loss_reported(&t, &guard).await;
@@ -175,7 +194,9 @@ async fn loss_is_final_after_reacquiring(t: Test) {
 }
 
 async fn reacquired_key_is_renewed(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let first = must_acquire(&*a, t.short_request(&key)).await;
     force(&b, &first, Which::Whoever).await;
     assert_loss_reported(&t, &first).await;
@@ -196,7 +217,9 @@ async fn reacquired_key_is_renewed(t: Test) {
 }
 
 async fn one_reader_of_two(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let first = must_acquire(&*a, t.short_request(&key).shared()).await;
     let second = must_acquire(&*b, t.short_request(&key).shared()).await;
     assert!(
@@ -212,7 +235,9 @@ async fn one_reader_of_two(t: Test) {
 }
 
 async fn waiter_acquires_afterwards(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).ttl(t.long_ttl())).await;
     let waiter = b.acquire(t.short_request(&key));
     let force_later = async {

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockkit_core::testing::{Exchanged, Faulty, Op, Outcome};
+use lockkit_core::testing::{Faulty, LogEntry, Op, Outcome};
 use lockkit_core::{DistributedLock, LockExt, Stage};
 use tokio::time::Instant;
 
@@ -62,20 +62,22 @@ async fn wait_for_waiters(client: &Faulty, n: usize) {
 /// Waits until the store has responded to the first acquire attempts of `n` waiters, which
 /// determines their queue positions.
 async fn wait_until_queued_in_store(client: &Faulty, n: usize) {
-    let completed =
-        |e: &&Exchanged| e.op == Op::Attempt(Stage::First) && e.outcome != Outcome::Open;
+    let completed = |e: &&LogEntry| e.op == Op::Attempt(Stage::First) && e.outcome != Outcome::Open;
     let queued = client.logged(|log| log.iter().filter(completed).count() >= n);
     within(WAIT_LIMIT, "the store queues the waiter", queued).await;
 }
 
 async fn two_hundred_waiters_of_one_client(t: Test) {
-    let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
+    let key = t.key("a");
+    let holder = t.client().await;
+    let client = t.faulty().await;
     let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let first = spawn_waiters(&client, &t, &key, 1);
     wait_for_waiters(&client, 1).await;
     let others = spawn_waiters(&client, &t, &key, 199);
     wait_for_waiters(&client, 200).await;
-    let (before, start) = (count_attempts(&client), Instant::now());
+    let before = count_attempts(&client);
+    let start = Instant::now();
     release(&guard).await;
     for waiter in first.into_iter().chain(others) {
         waiter.await.expect("a waiter panicked");
@@ -97,7 +99,8 @@ fn max_attempts(t: &Test, clients: usize, waiters: usize, elapsed: Duration) -> 
 }
 
 async fn waiters_of_several_clients(t: Test) {
-    let (key, holder) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let holder = t.client().await;
     let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let mut clients = Vec::new();
     let mut tasks = Vec::new();
@@ -119,7 +122,9 @@ async fn waiters_of_several_clients(t: Test) {
 }
 
 async fn waiter_polls_at_a_bounded_rate(t: Test) {
-    let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
+    let key = t.key("a");
+    let holder = t.client().await;
+    let client = t.faulty().await;
     let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let mut waiting = tokio::spawn(client.acquire(t.request(&key)));
     let time = Duration::from_secs(3);
@@ -132,7 +137,8 @@ async fn waiter_polls_at_a_bounded_rate(t: Test) {
 }
 
 async fn fifo_across_clients(t: Test) {
-    let (key, holder) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let holder = t.client().await;
     let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut clients = Vec::new();
@@ -143,7 +149,8 @@ async fn fifo_across_clients(t: Test) {
     for n in 0..12 {
         let client = &clients[n % 3];
         let before = client.count(Op::Attempt(Stage::First));
-        let (acquire, order) = (client.acquire(t.request(&key)), Arc::clone(&order));
+        let acquire = client.acquire(t.request(&key));
+        let order = Arc::clone(&order);
         tasks.push(tokio::spawn(async move {
             let guard = acquire.await.expect("acquire failed");
             order.lock().unwrap().push(n);
@@ -159,7 +166,8 @@ async fn fifo_across_clients(t: Test) {
 }
 
 async fn busy_client_does_not_starve_others(t: Test) {
-    let (key, busy) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let busy = t.client().await;
     let request = t.request(&key);
     let looping = tokio::spawn(async move {
         loop {
@@ -179,7 +187,9 @@ async fn busy_client_does_not_starve_others(t: Test) {
 }
 
 async fn fifo_within_one_client(t: Test) {
-    let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
+    let key = t.key("a");
+    let holder = t.client().await;
+    let client = t.faulty().await;
     let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
@@ -187,7 +197,8 @@ async fn fifo_within_one_client(t: Test) {
         // Use a long `op_timeout`, because the next waiter may overtake a waiter whose acquire
         // attempt has been in flight for a quarter of `op_timeout`.
         let request = t.request(&key).ttl(t.long_ttl()).op_timeout(t.long_ttl() / 3);
-        let (acquire, order) = (client.acquire(request), Arc::clone(&order));
+        let acquire = client.acquire(request);
+        let order = Arc::clone(&order);
         tasks.push(tokio::spawn(async move {
             let guard = acquire.await.expect("acquire failed");
             order.lock().unwrap().push(n);

@@ -28,7 +28,9 @@ async fn inspect_holder(client: &Client, key: &str) -> Option<Holder> {
 }
 
 async fn reports_the_holder(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).label("checkout-7")).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     let info = inspect_holder(&b, &key).await.expect("no holder was reported");
@@ -47,21 +49,25 @@ async fn reports_the_holder(t: Test, mode: Mode) {
 }
 
 async fn free_key_has_no_holder(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     assert_eq!(inspect_holder(&client, &key).await, None, "never held");
     release(&must_acquire(&*client, t.request(&key)).await).await;
     assert_eq!(inspect_holder(&client, &key).await, None, "the key was released");
 }
 
 async fn expired_claim_is_not_reported(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let _guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     t.wait_for_expiry().await;
     assert_eq!(inspect_holder(&client, &key).await, None, "expired");
 }
 
 async fn counts_the_holders(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let first = must_acquire(&*a, t.request(&key).shared().label("first")).await;
     let second = must_acquire(&*b, t.request(&key).shared().label("second")).await;
     let info = inspect_holder(&b, &key).await.expect("no holder was reported");
@@ -74,7 +80,8 @@ async fn counts_the_holders(t: Test) {
 }
 
 async fn counts_the_permits(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let limit = NonZeroU32::new(3).expect("zero limit");
     let first = client.permit(t.request(&key), limit).await.expect("failed to acquire a permit");
     let second = client.permit(t.request(&key), limit).await.expect("failed to acquire a permit");
@@ -85,7 +92,9 @@ async fn counts_the_permits(t: Test) {
 }
 
 async fn refusal_names_the_holder(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let guard = must_acquire(&*a, t.request(&key).label("nightly-run")).await;
     let wait = Duration::from_millis(600);
     let refusal = expect_not_acquired(
@@ -99,7 +108,9 @@ async fn refusal_names_the_holder(t: Test) {
 }
 
 async fn does_not_affect_the_claim(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
     for _ in 0..50 {
         inspect_holder(&b, &key).await.expect("no holder was reported");
@@ -155,7 +166,8 @@ async fn longest_labels_fit_many_claims(t: Test, mode: Mode) {
 }
 
 async fn default_label_names_the_process(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     let label = inspect_holder(&client, &key).await.expect("no holder was reported").label;
     let process = format!("process {} on ", std::process::id());

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use lockkit_core::blocking::Lock;
-use lockkit_core::internal::possible_data_loss;
+use lockkit_core::support::possible_data_loss;
 use lockkit_core::{
     Claim, Contender, Core, DistributedLock, Error, JobOutcome, Key, LockExt, Request, Result,
     Schedule, ScheduleOutcome,
@@ -141,7 +141,8 @@ fn ran_once(outcomes: &[Result<JobOutcome<()>>]) -> bool {
 }
 
 async fn one_instance_runs_it_in_each_period(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(4).await);
+    let key = t.key("a");
+    let clients = t.clients(4).await;
     for period in 0..3 {
         // Some instances wait for the run, and the others do not.
         let requests = [job_request(&t, &key), t.request(&key)].into_iter().cycle();
@@ -176,8 +177,11 @@ async fn simultaneous_callers_do_not_all_skip_it(t: Test) {
 }
 
 async fn waiter_does_not_repeat_a_run_that_ends_in_the_next_period(t: Test) {
-    let (key, a, logged) = (t.key("a"), t.client().await, t.faulty().await);
-    let (b, (sender, waiter)): (Client, _) = (logged.clone(), oneshot::channel());
+    let key = t.key("a");
+    let a = t.client().await;
+    let logged = t.faulty().await;
+    let b: Client = logged.clone();
+    let (sender, waiter) = oneshot::channel();
     let first = a.once_per(t.request(&key), PERIOD, |_guard| async {
         let _ = sender.send(spawn_run(&b, t.request(&key)));
         eventually(WAIT_LIMIT, "the other instance waits", || has_waited(&logged, &key)).await;
@@ -264,7 +268,8 @@ async fn check_outcomes(t: &Test, key: String) {
     assert!(matches!(failed, Err(Error::Permission(_))), "expected the job's error: {failed:?}");
     assert_eq!(last_success(&b, &key).await, previous, "a failure was recorded as a success");
 
-    let (before, (sender, started)) = (SystemTime::now(), oneshot::channel());
+    let before = SystemTime::now();
+    let (sender, started) = oneshot::channel();
     let retry = a.once_per(job_request(t, &key), PERIOD, |_guard| async {
         let start = SystemTime::now();
         assert_eq!(run(&b, job_request(t, &key)).await, JobOutcome::RunningElsewhere);
@@ -287,13 +292,15 @@ async fn check_outcomes(t: &Test, key: String) {
 }
 
 async fn waiter_takes_over_an_interrupted_run(t: Test) {
-    let (a, logged) = (t.client().await, t.faulty().await);
+    let a = t.client().await;
+    let logged = t.faulty().await;
     let b: Client = logged.clone();
     for interruption in Interruption::ALL {
         for key in due_jobs(&t, &a).await {
             let work = InterruptedWork::new(interruption);
             let request = work.request(t.request(&key).ttl(t.long_ttl()));
-            let (client, job) = (Client::clone(&a), work.clone().run::<()>());
+            let client = Client::clone(&a);
+            let job = work.clone().run::<()>();
             let first =
                 tokio::spawn(async move { client.once_per(request, PERIOD, |_| job).await });
             work.wait_for_start(&first).await;
@@ -316,8 +323,10 @@ async fn run_in_child(t: &Test, child: &mut Child, key: &str) -> String {
 }
 
 async fn killed_run_is_retried_and_success_outlives_the_process(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
-    let (mut first, mut second) = (t.child().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut first = t.child().await;
+    let mut second = t.child().await;
     let request = t.child_request(&key);
     first.send(Instruction::Job { id: "job".into(), period: PERIOD, hangs: true, request }).await;
     first.wait_for("job", "running", WAIT_LIMIT).await;
@@ -330,13 +339,18 @@ async fn killed_run_is_retried_and_success_outlives_the_process(t: Test) {
 
 /// The schedule is that of the current minute, so its next occurrence is a day away.
 async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let minute = unix_millis(SystemTime::now()) / 60_000;
-    let (schedule, due) = (daily(minute), UNIX_EPOCH + Duration::from_secs(minute * 60));
+    let schedule = daily(minute);
+    let due = UNIX_EPOCH + Duration::from_secs(minute * 60);
     let job = |_guard, at| async move { Ok::<_, Error>(at) };
     assert_first_seen(&t, &a, &key, &daily(minute - 60)).await;
 
-    let (lock, request, copy) = (Lock::new(Client::clone(&b)), t.request(&key), schedule.clone());
+    let lock = Lock::new(Client::clone(&b));
+    let request = t.request(&key);
+    let copy = schedule.clone();
     on_a_thread(move || {
         let failed = lock.on_schedule(request, &copy, |_guard, at| {
             assert_eq!(at, due);
@@ -368,7 +382,9 @@ async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
 }
 
 async fn records_do_not_accumulate(t: Test) {
-    let (key, client, period) = (t.key("a"), t.client().await, Duration::from_millis(100));
+    let key = t.key("a");
+    let client = t.client().await;
+    let period = Duration::from_millis(100);
     assert!(!forget(&client, &key).await, "a job that never ran has records");
     let mut previous = None;
     for _ in 0..3 {
@@ -391,7 +407,8 @@ async fn records_do_not_accumulate(t: Test) {
 
 /// Periods start every 100 minutes from the first attempt, and open 10 minutes early.
 async fn periods_do_not_drift(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let failure = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
     expect_error(client.once_per(t.request(&key), PERIOD, failure).await, "a failing job");
     let schedule = [
@@ -418,7 +435,8 @@ async fn periods_do_not_drift(t: Test) {
 /// Only the child's clock is set, and only forward: TLS certificates would not be valid yet in the
 /// past. This process is the instance with the slow clock.
 async fn tolerates_clock_skew(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let (mut child, clock) = t.child_with_clock(0).await;
     assert_eq!(run(&client, job_request(&t, &key)).await, JobOutcome::Ran(()));
     for (minutes_ahead, expected) in [(5, "done"), (50, "done"), (95, "ran")] {
@@ -432,8 +450,10 @@ async fn tolerates_clock_skew(t: Test) {
 }
 
 async fn invalid_requests_are_rejected(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
-    let (request, plain) = (|| job_request(&t, &key), t.client().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
+    let request = || job_request(&t, &key);
+    let plain = t.client().await;
     // A clock that was far ahead must not suppress the job silently.
     let future_key = t.key("future");
     for (name, time) in record_names(&future_key).iter().zip([Duration::ZERO, PERIOD * 3]) {
@@ -464,8 +484,10 @@ async fn invalid_requests_are_rejected(t: Test) {
 }
 
 async fn works_in_the_blocking_api(t: Test) {
-    let (name, lock) = (t.key("a"), Lock::new(t.client().await));
-    let (key, request) = (Key::new(&name).expect("invalid key"), t.request(&name));
+    let name = t.key("a");
+    let lock = Lock::new(t.client().await);
+    let key = Key::new(&name).expect("invalid key");
+    let request = t.request(&name);
     let no_wait = job_request(&t, &name);
     on_a_thread(move || {
         let run = |request: &Request| {

@@ -32,9 +32,11 @@ case_group! { "lead";
 }
 
 async fn one_leader_at_a_time(t: Test) {
-    let (key, section) = (t.key("a"), CriticalSection::default());
+    let key = t.key("a");
+    let section = CriticalSection::default();
     let candidates = t.clients(3).await.into_iter().map(|client| {
-        let (request, section) = (t.request(&key), section.clone());
+        let request = t.request(&key);
+        let section = section.clone();
         tokio::spawn(async move {
             let work = |term: std::sync::Arc<lockkit_core::Guard>| {
                 let section = section.clone();
@@ -89,11 +91,14 @@ async fn close_ends_only_the_campaign_of_a_follower(t: Test) {
 }
 
 async fn lost_term_is_followed_by_another(t: Test) {
-    let (key, client, section) = (t.key("a"), t.client().await, CriticalSection::default());
+    let key = t.key("a");
+    let client = t.client().await;
+    let section = CriticalSection::default();
     let terms = AtomicUsize::new(0);
     let request = t.request(&key).max_hold(t.short_ttl() / 2);
     let leading = client.lead(request, |term| {
-        let (section, number) = (section.clone(), terms.fetch_add(1, Ordering::SeqCst));
+        let section = section.clone();
+        let number = terms.fetch_add(1, Ordering::SeqCst);
         async move {
             let _inside = section.enter();
             if number == 0 {
@@ -113,7 +118,8 @@ async fn lost_term_is_followed_by_another(t: Test) {
 
 /// A candidate retries during an outage, but returns a permanent error.
 async fn waits_while_the_store_is_unavailable(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.all(&Fault::Refuse);
     let leading = client.lead(t.request(&key), |_term| async {});
     let recover = async {
@@ -129,7 +135,8 @@ async fn waits_while_the_store_is_unavailable(t: Test) {
 }
 
 async fn stays_a_candidate_through_a_brief_denial(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.all(&Fault::Deny);
     let leading = client.lead(t.request(&key).ttl(t.long_ttl()).wait_forever(), |_term| async {});
     let recover = async {
@@ -146,7 +153,9 @@ async fn stays_a_candidate_through_a_brief_denial(t: Test) {
 }
 
 async fn killed_leader_is_replaced(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     child.send(Instruction::Lead { id: "a".into(), request: t.child_request(&key) }).await;
     child.wait_for("a", "leading", WAIT_LIMIT).await;
     child.assert_excludes(&*client, t.short_request(&key), "the child is the leader").await;
@@ -157,7 +166,9 @@ async fn killed_leader_is_replaced(t: Test) {
 }
 
 async fn paused_leader_stops_its_work_and_campaigns_again(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     child.send(Instruction::Lead { id: "a".into(), request: t.child_request(&key) }).await;
     let first = child.wait_for("a", "leading", WAIT_LIMIT).await;
     child.pause().await;
@@ -178,9 +189,11 @@ async fn paused_leader_stops_its_work_and_campaigns_again(t: Test) {
 }
 
 async fn dropped_at_each_poll(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
-        let (key, section) = (t.key("a"), CriticalSection::default());
+        let key = t.key("a");
+        let section = CriticalSection::default();
         let leading = a.lead(t.request(&key).ttl(t.long_ttl()), |_term| async {
             let _inside = section.enter();
             tokio::task::yield_now().await;
@@ -197,7 +210,9 @@ async fn dropped_at_each_poll(t: Test) {
 }
 
 async fn observer_sees_each_leader(t: Test) {
-    let (key, a, observer) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let observer = t.client().await;
     let mut leaders = observer.observe(Key::new(&key).expect("invalid key"));
     assert!(leaders.next().await.expect("request failed").is_none());
     for name in ["one", "two"] {

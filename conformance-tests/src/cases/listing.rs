@@ -43,14 +43,17 @@ async fn list_keys(client: &Client, prefix: &str) -> Vec<String> {
 }
 
 async fn returns_held_keys(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
-    let (key, other) = (t.key("held"), t.key("other"));
+    let a = t.client().await;
+    let b = t.client().await;
+    let key = t.key("held");
+    let other = t.key("other");
     assert_eq!(list_keys(&b, &key).await, Vec::<String>::new(), "never held");
     let guard = must_acquire(&*a, t.request_with_mode(&key, mode)).await;
     let another = must_acquire(&*a, t.request_with_mode(&other, mode)).await;
     assert_eq!(list_keys(&b, &key).await, [key.as_str()]);
     assert_eq!(list_keys(&b, "case:held:").await, [key.as_str()]);
-    let (mut all, mut both) = (list_keys(&b, "").await, vec![key.clone(), other]);
+    let mut all = list_keys(&b, "").await;
+    let mut both = vec![key.clone(), other];
     all.retain(|name| name.starts_with("case:"));
     both.sort_unstable();
     assert_eq!(all, both);
@@ -78,7 +81,8 @@ async fn special_characters_round_trip(t: Test) {
 }
 
 async fn expired_claim_is_not_listed(t: Test) {
-    let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let client = t.warm_client(t.short_ttl()).await;
     let _guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     assert_eq!(list_keys(&client, &key).await, [key.as_str()]);
     t.wait_for_expiry().await;
@@ -86,7 +90,9 @@ async fn expired_claim_is_not_listed(t: Test) {
 }
 
 async fn key_with_a_waiter_is_listed_once(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let list_then_release = async {
         // Give the waiter time to join the store's queue, if it has one.
@@ -105,7 +111,8 @@ async fn more_than_a_page(t: Test) {
     let client = t.client().await;
     let mut keys: Vec<_> = (0..MANY).map(|_| t.key("many")).collect();
     let tasks = keys.iter().map(|key| {
-        let (client, request) = (Arc::clone(&client), t.request(key).ttl(t.long_ttl()));
+        let client = Arc::clone(&client);
+        let request = t.request(key).ttl(t.long_ttl());
         tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();

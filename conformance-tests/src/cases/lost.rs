@@ -33,12 +33,14 @@ case_group! { "lost";
 }
 
 async fn reported_before_a_rival_acquires(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let mut least_late = Duration::MAX;
     for round in 0..4 {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
-        let (lost, unpolled) = (guard.lost(), guard.lost());
+        let lost = guard.lost();
+        let unpolled = guard.lost();
         let woken = tokio::spawn(async move {
             lost.await;
             now()
@@ -63,7 +65,9 @@ async fn reported_before_a_rival_acquires(t: Test) {
 }
 
 async fn final_and_detected_locally(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
     sleep_until(guard.deadline().expect("the claim is not held")).await;
     for _ in 0..2 {
@@ -78,7 +82,8 @@ async fn final_and_detected_locally(t: Test) {
 }
 
 async fn reported_to_every_listener(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     let waiting: Vec<_> = (0..10).map(|_| tokio::spawn(guard.lost())).collect();
     for lost in waiting {
@@ -88,7 +93,8 @@ async fn reported_to_every_listener(t: Test) {
 }
 
 async fn pending_after_a_release(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     let before = guard.lost();
     release(&guard).await;
@@ -102,7 +108,9 @@ async fn pending_after_a_release(t: Test) {
 }
 
 async fn lost_guard_can_be_dropped(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
     guard.lost().await;
     drop(guard);
@@ -110,7 +118,8 @@ async fn lost_guard_can_be_dropped(t: Test) {
 }
 
 async fn run_stops_the_work(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     let alive = Arc::new(());
     let inside = Arc::clone(&alive);
@@ -125,7 +134,8 @@ async fn run_stops_the_work(t: Test) {
 }
 
 async fn run_returns_output_and_loss(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     let ttl = t.short_ttl();
     let work = async move {
@@ -138,7 +148,8 @@ async fn run_returns_output_and_loss(t: Test) {
 }
 
 async fn run_returns_the_output(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     let ttl = t.short_ttl();
     let work = async move {
@@ -154,7 +165,8 @@ async fn run_returns_the_output(t: Test) {
 }
 
 async fn run_leaves_the_key_held_when_cancelled(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     let run = guard.run(std::future::pending::<()>());
     tokio::time::timeout(Duration::from_millis(50), run)
@@ -165,10 +177,11 @@ async fn run_leaves_the_key_held_when_cancelled(t: Test) {
 }
 
 async fn expiring_resolves_before_the_loss(t: Test) {
-    let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let client = t.warm_client(t.short_ttl()).await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
-    let (lead_time, deadline) =
-        (t.lease_validity(t.short_ttl()) * 3 / 4, guard.deadline().expect("the claim is not held"));
+    let lead_time = t.lease_validity(t.short_ttl()) * 3 / 4;
+    let deadline = guard.deadline().expect("the claim is not held");
     within(t.short_ttl(), "expiring() resolves", guard.expiring(lead_time)).await;
     let early = (deadline - lead_time).since(now());
     assert_safe!(early.is_zero(), "expiring() resolved {early:?} early");
@@ -178,7 +191,8 @@ async fn expiring_resolves_before_the_loss(t: Test) {
 }
 
 async fn expiring_is_pending_while_renewed(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     // On ZooKeeper, only a third of the TTL remains when a renewal is sent.
     let ttl = t.short_ttl() * 2;
     let guard = must_acquire(&*client, t.short_request(&key).ttl(ttl)).await;
@@ -188,7 +202,8 @@ async fn expiring_is_pending_while_renewed(t: Test) {
 }
 
 async fn expiring_is_pending_after_a_release(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     let before = guard.expiring(t.short_ttl() / 4);
     release(&guard).await;
@@ -201,7 +216,8 @@ async fn expiring_is_pending_after_a_release(t: Test) {
 }
 
 async fn status_checks_are_local(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = Arc::new(must_acquire(&*client, t.request(&key)).await);
     let tasks: Vec<_> = (0..4)
         .map(|_| {

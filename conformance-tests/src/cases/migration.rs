@@ -33,7 +33,9 @@ async fn raise(client: &Client, name: &Key, value: u64) {
 }
 
 async fn a_watermark_only_increases(t: Test) {
-    let (writer, reader, mark) = (t.client().await, t.client().await, name("/{é} "));
+    let writer = t.client().await;
+    let reader = t.client().await;
+    let mark = name("/{é} ");
     assert_eq!(read(&reader, &mark).await, 0);
     let largest = i64::MAX.unsigned_abs();
     // Text comparison would order 9 after 10, and doubles cannot tell the last values apart.
@@ -62,7 +64,8 @@ async fn concurrent_raises_keep_the_highest_watermark(t: Test) {
 }
 
 async fn a_watermark_is_not_a_lock(t: Test) {
-    let (client, mark) = (t.client().await, name(""));
+    let client = t.client().await;
+    let mark = name("");
     raise(&client, &mark, 7).await;
     if t.capabilities().inspection {
         assert_eq!(client.inspect(&mark).await.expect("inspect failed"), None);
@@ -76,7 +79,8 @@ async fn a_watermark_is_not_a_lock(t: Test) {
 }
 
 async fn the_offset_is_added_to_grants(t: Test) {
-    let (key, plain) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let plain = t.client().await;
     let shifted = t.client_with(&format!("fence_offset={OFFSET}")).await;
     let mut stored = Vec::new();
     for (client, offset) in [(&plain, 0), (&shifted, OFFSET), (&plain, 0), (&shifted, OFFSET)] {
@@ -91,8 +95,10 @@ async fn the_offset_is_added_to_grants(t: Test) {
 }
 
 async fn the_offset_applies_to_inspection_and_forced_release(t: Test) {
-    let (key, parameter) = (t.key("a"), format!("fence_offset={OFFSET}"));
-    let (holder, operator) = (t.client_with(&parameter).await, t.client_with(&parameter).await);
+    let key = t.key("a");
+    let parameter = format!("fence_offset={OFFSET}");
+    let holder = t.client_with(&parameter).await;
+    let operator = t.client_with(&parameter).await;
     let guard = must_acquire(&*holder, t.request(&key)).await;
     let fence = guard.fence().expect("no fencing token");
     let waiter = operator.acquire(t.request(&key).timeout(t.short_ttl())).await;

@@ -60,7 +60,8 @@ impl Pair {
         let key = t.key("a");
         let mut long = contend(client, share(t.request(&key).ttl(t.long_ttl())));
         let short = claim(client, share(t.request(&key).ttl(shorter_ttl(t))));
-        let (token, mut short) = (short.token, client.contend(short));
+        let token = short.token;
+        let mut short = client.contend(short);
         let order = if long_first { [&mut long, &mut short] } else { [&mut short, &mut long] };
         for contender in order {
             expect_grant(contender, Stage::Try).await;
@@ -102,7 +103,8 @@ async fn assert_extended(contender: &mut Box<dyn Contender>, why: &str) {
 /// `share` modifies a `Request` so that two claims can hold the key together. `rival` is the mode
 /// that a competing client requests.
 async fn long_claims_survive(t: &Test, share: fn(Request) -> Request, rival: Mode) {
-    let (client, other) = (t.warm_client(t.long_ttl()).await, t.client().await);
+    let client = t.warm_client(t.long_ttl()).await;
+    let other = t.client().await;
     let mut pairs = Vec::new();
     for operation in Operation::supported(t) {
         for long_first in [true, false] {
@@ -143,7 +145,9 @@ async fn short_reentry_does_not_shorten_another(t: Test) {
 }
 
 async fn short_waiter_does_not_shorten_the_holder(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request_with_mode(&key, mode).ttl(t.long_ttl())).await;
     let mut waiter = contend(&b, t.short_request_with_mode(&key, conflicting_mode(mode)));
     for stage in [Stage::Try, Stage::First, Stage::Wait] {

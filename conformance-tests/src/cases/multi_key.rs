@@ -44,7 +44,8 @@ async fn hold(t: &Test, client: &Client, keys: &[String]) -> Guards {
 
 async fn acquired_and_released_together(t: Test) {
     let keys = [t.key("c"), t.key("a"), t.key("b")];
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let guards = hold(&t, &a, &keys).await;
     assert!(guards.is_held() && guards.iter().count() == 3);
     for key in &keys {
@@ -63,8 +64,10 @@ async fn acquired_and_released_together(t: Test) {
 }
 
 async fn none_is_held_when_one_is_busy(t: Test) {
-    let (free, busy) = (t.key("a"), t.key("b"));
-    let (a, b) = (t.client().await, t.client().await);
+    let free = t.key("a");
+    let busy = t.key("b");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*b, t.request(&busy)).await;
     for timeout in [Duration::ZERO, Duration::from_millis(600)] {
         let request = |key| t.request(key).ttl(t.long_ttl()).timeout(timeout);
@@ -88,11 +91,13 @@ async fn none_is_held_when_one_is_busy(t: Test) {
 
 async fn one_timeout_covers_all_keys(t: Test) {
     let keys = [t.key("a"), t.key("b")];
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let [first, last] = [&keys[0], &keys[1]];
-    let (one, two) =
-        (must_acquire(&*b, t.request(first)).await, must_acquire(&*b, t.request(last)).await);
-    let (free_after, timeout) = (Duration::from_millis(600), Duration::from_millis(900));
+    let one = must_acquire(&*b, t.request(first)).await;
+    let two = must_acquire(&*b, t.request(last)).await;
+    let free_after = Duration::from_millis(600);
+    let timeout = Duration::from_millis(900);
     // The shortest timeout applies to the whole set.
     let wait = a.all([t.request(first).timeout(timeout), t.request(last)]);
     let release_later = async {
@@ -113,7 +118,9 @@ async fn opposite_orders_do_not_deadlock(t: Test) {
     let mut tasks = Vec::new();
     for task in 0..6 {
         let client = t.client().await;
-        let (t, keys, sections) = (t.clone(), keys.clone(), sections.clone());
+        let t = t.clone();
+        let keys = keys.clone();
+        let sections = sections.clone();
         tasks.push(tokio::spawn(async move {
             for round in 0..6 {
                 let one = (task + round) % 3;
@@ -136,7 +143,9 @@ async fn opposite_orders_do_not_deadlock(t: Test) {
 }
 
 async fn duplicate_or_invalid_keys_are_rejected(t: Test) {
-    let (key, client, other) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
+    let other = t.client().await;
     let twice = LockExt::all(&*client, [&key, &key]).await;
     assert!(matches!(expect_error(twice, "a duplicate key"), Error::Configuration(_)));
     let twice = all([client.acquire(&key), other.acquire(&key)]).await;
@@ -156,8 +165,10 @@ async fn duplicate_or_invalid_keys_are_rejected(t: Test) {
 }
 
 async fn losing_one_key_loses_the_set(t: Test) {
-    let (short, long) = (t.key("b"), t.key("a"));
-    let (a, b) = (t.client().await, t.client().await);
+    let short = t.key("b");
+    let long = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let requests = [t.request(&short).max_hold(t.short_ttl()), t.request(&long)];
     let guards = a.all(requests).await.expect("failed to acquire both keys");
     let work = guards.run(std::future::pending::<()>());
@@ -174,8 +185,10 @@ async fn losing_one_key_loses_the_set(t: Test) {
 }
 
 async fn loss_while_waiting_for_another_key(t: Test) {
-    let (short, busy) = (t.key("a"), t.key("b"));
-    let (a, b) = (t.client().await, t.client().await);
+    let short = t.key("a");
+    let busy = t.key("b");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*b, t.request(&busy)).await;
     let wait = a.all([t.request(&short).max_hold(t.short_ttl()), t.request(&busy)]);
     let lost = within(
@@ -219,7 +232,8 @@ pub(super) async fn delayed_client(t: &Test) -> Arc<Faulty> {
 }
 
 async fn acquire_dropped_at_each_poll(t: Test) {
-    let (a, b) = (delayed_client(&t).await, t.client().await);
+    let a = delayed_client(&t).await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
         let keys = [t.key("a"), t.key("b")];
         let requests = keys.iter().map(|key| t.request(key).ttl(t.long_ttl()));
@@ -237,7 +251,8 @@ async fn acquire_dropped_at_each_poll(t: Test) {
 }
 
 async fn release_dropped_at_each_poll(t: Test) {
-    let (a, b) = (delayed_client(&t).await, t.client().await);
+    let a = delayed_client(&t).await;
+    let b = t.client().await;
     for polls in 1..MAX_POLLS {
         let keys = [t.key("a"), t.key("b")];
         let requests = keys.iter().map(|key| t.request(key).ttl(t.long_ttl()));
@@ -256,7 +271,9 @@ async fn release_dropped_at_each_poll(t: Test) {
 }
 
 async fn killed_holder_frees_all(t: Test) {
-    let (keys, b, mut child) = ([t.key("a"), t.key("b")], t.client().await, t.child().await);
+    let keys = [t.key("a"), t.key("b")];
+    let b = t.client().await;
+    let mut child = t.child().await;
     let [request, other] = [t.child_request(&keys[0]), t.child_request(&keys[1])];
     child.send(Instruction::Both { id: "a".into(), other: other.key, request }).await;
     child.wait_for("a", "acquired", WAIT_LIMIT).await;
@@ -270,7 +287,9 @@ async fn killed_holder_frees_all(t: Test) {
 }
 
 async fn paused_holder_detects_its_loss(t: Test) {
-    let (keys, b, mut child) = ([t.key("a"), t.key("b")], t.client().await, t.child().await);
+    let keys = [t.key("a"), t.key("b")];
+    let b = t.client().await;
+    let mut child = t.child().await;
     let [request, other] = [t.child_request(&keys[0]), t.child_request(&keys[1])];
     child.send(Instruction::Both { id: "a".into(), other: other.key, request }).await;
     child.wait_for("a", "acquired", WAIT_LIMIT).await;
@@ -292,14 +311,18 @@ async fn paused_holder_detects_its_loss(t: Test) {
 
 /// The same key in two stores is acquired in the order of the service names, to avoid deadlock.
 async fn two_services(t: Test) {
-    let (key, other_store) = (t.key("a"), t.in_fresh_namespace());
+    let key = t.key("a");
+    let other_store = t.in_fresh_namespace();
     let mut tasks = Vec::new();
     let both = CriticalSection::default();
     for task in 0..4 {
-        let (one, two) = (t.client().await, other_store.client().await);
+        let one = t.client().await;
+        let two = other_store.client().await;
         one.core().set_name("one");
         two.core().set_name("two");
-        let (t, key, both) = (t.clone(), key.clone(), both.clone());
+        let t = t.clone();
+        let key = key.clone();
+        let both = both.clone();
         tasks.push(tokio::spawn(async move {
             for _ in 0..5 {
                 let mut requests = [one.acquire(t.request(&key)), two.acquire(t.request(&key))];

@@ -157,7 +157,8 @@ async fn different_names_are_different_locks(t: Test) {
 }
 
 async fn same_name_is_the_same_lock(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for name in NAMES {
         let guard = must_acquire(&*a, t.request(name).ttl(t.long_ttl())).await;
         assert_busy(&*b, t.request(name), &format!("{name:?} is held by another client")).await;
@@ -167,7 +168,8 @@ async fn same_name_is_the_same_lock(t: Test) {
 }
 
 async fn longest_name(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for name in
         ["x".repeat(512), "é".repeat(256), "/".repeat(512), "🔒".repeat(128), "\0".repeat(512)]
     {
@@ -216,7 +218,8 @@ async fn too_long_or_empty_is_refused_before_any_io(t: Test) {
 
 /// Auxiliary keys that a backend derives from a lock's name must not collide with other locks.
 async fn auxiliary_keys_do_not_collide_with_locks(t: Test) {
-    let (client, key) = (t.client().await, "job:1".to_owned());
+    let client = t.client().await;
+    let key = "job:1".to_owned();
     t.track_key(&key);
     let guard = must_acquire(&*client, t.request(&key)).await;
     let affixes =

@@ -19,7 +19,9 @@ case_group! { "network";
 }
 
 async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
-    let (key, other, (client, network)) = (t.key("a"), t.client().await, t.proxied_client().await);
+    let key = t.key("a");
+    let other = t.client().await;
+    let (client, network) = t.proxied_client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     network.partition();
     let limit = t.short_ttl() + t.granularity() + SLACK;
@@ -46,7 +48,8 @@ async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
 }
 
 async fn partitioned_client_respects_its_timeout(t: Test) {
-    let (key, (client, network)) = (t.key("a"), t.proxied_client().await);
+    let key = t.key("a");
+    let (client, network) = t.proxied_client().await;
     release(&must_acquire(&*client, t.request(&key)).await).await;
     network.partition();
     for wait in [30, 300].map(Duration::from_millis) {

@@ -36,7 +36,9 @@ case_group! { "options";
 }
 
 async fn max_hold_ends_the_claim(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.client().await);
+    let key = t.key("a");
+    let a = t.warm_client(t.short_ttl()).await;
+    let b = t.client().await;
     let max_hold = t.short_ttl() * 2;
     let requested = now();
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).max_hold(max_hold)).await;
@@ -55,7 +57,8 @@ async fn max_hold_ends_the_claim(t: Test, mode: Mode) {
 }
 
 async fn max_hold_longer_than_the_work_changes_nothing(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).max_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
     tokio::time::sleep(t.short_ttl() * 3).await;
@@ -91,7 +94,8 @@ async fn assert_held_for_min_hold(
 }
 
 async fn min_hold_outlasts_the_release(t: Test, mode: Mode) {
-    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let a = t.warm_client(t.short_ttl()).await;
     let min_hold = t.short_ttl() * 2 / 3;
     let requested = now();
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).min_hold(min_hold)).await;
@@ -103,7 +107,8 @@ async fn min_hold_outlasts_the_release(t: Test, mode: Mode) {
 }
 
 async fn min_hold_outlasts_the_drop(t: Test) {
-    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let a = t.warm_client(t.short_ttl()).await;
     let requested = now();
     let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl())).await;
     drop(guard);
@@ -111,7 +116,8 @@ async fn min_hold_outlasts_the_drop(t: Test) {
 }
 
 async fn min_hold_outlasts_the_process(t: Test) {
-    let (key, mut child) = (t.key("a"), t.child().await);
+    let key = t.key("a");
+    let mut child = t.child().await;
     let mut request = t.child_request(&key);
     request.min_hold = t.short_ttl() * 2;
     let requested = now();
@@ -122,7 +128,8 @@ async fn min_hold_outlasts_the_process(t: Test) {
 }
 
 async fn min_hold_longer_than_the_ttl(t: Test) {
-    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let key = t.key("a");
+    let a = t.warm_client(t.short_ttl()).await;
     let requested = now();
     let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
@@ -212,7 +219,9 @@ async fn min_hold_warns_if_it_cannot_outlive_the_process(t: Test) {
 }
 
 async fn min_hold_shorter_than_the_work(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard: Guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() / 4)).await;
     tokio::time::sleep(t.short_ttl() / 2).await;
     release(&guard).await;
@@ -223,7 +232,9 @@ async fn min_hold_shorter_than_the_work(t: Test) {
 }
 
 async fn min_hold_can_be_skipped(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key).min_hold(t.long_ttl())).await;
     guard.skip_min_hold();
     release(&guard).await;
@@ -231,7 +242,9 @@ async fn min_hold_can_be_skipped(t: Test) {
 }
 
 async fn attempts_are_limited(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     for attempts in [2, 3] {
         let limit = NonZeroU32::new(attempts).expect("zero limit");
@@ -244,7 +257,9 @@ async fn attempts_are_limited(t: Test) {
 }
 
 async fn one_attempt_is_a_try(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let one = t.request(&key).attempts(NonZeroU32::MIN);
     let (took, refusal) = timed(b.acquire(one.clone())).await;
@@ -259,7 +274,9 @@ async fn one_attempt_is_a_try(t: Test) {
 }
 
 async fn equal_labels_do_not_allow_reentry(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = t.request(&key).label("worker-1");
     let guard = must_acquire(&*a, request.clone()).await;
     for client in [&a, &b] {
@@ -269,7 +286,8 @@ async fn equal_labels_do_not_allow_reentry(t: Test) {
 }
 
 async fn invalid_options_are_rejected(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let invalid = [
         ("a TTL of zero", t.short_request(&key).ttl(Duration::ZERO)),
         ("an infinite TTL", t.short_request(&key).ttl(Duration::MAX)),

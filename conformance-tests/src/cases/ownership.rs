@@ -33,7 +33,8 @@ async fn expired_with_successor(
     key: &str,
     mode: Mode,
 ) -> (Client, lockkit_core::Guard, Client, lockkit_core::Guard) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let stale = must_acquire(&*a, t.short_request_with_mode(key, mode).renew(false)).await;
     sleep_until(stale.deadline().expect("the claim is not held")).await;
     let next = must_acquire(&*b, t.short_request_with_mode(key, conflicting_mode(mode))).await;
@@ -75,7 +76,8 @@ async fn stale_drop_does_not_affect_the_successor(t: Test) {
 }
 
 async fn release_after_expiry_reports_loss(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     sleep_until(guard.deadline().expect("the claim is not held")).await;
     expect_lost(guard.release().await, "the release of an expired claim");
@@ -83,7 +85,8 @@ async fn release_after_expiry_reports_loss(t: Test) {
 }
 
 async fn second_release_changes_nothing(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     release(&guard).await;
     guard.release().await.expect("the second release failed");
@@ -93,7 +96,8 @@ async fn second_release_changes_nothing(t: Test) {
 }
 
 async fn concurrent_releases_agree(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = Arc::new(must_acquire(&*client, t.request(&key)).await);
     let tasks: Vec<_> = (0..8)
         .map(|_| {
@@ -108,7 +112,9 @@ async fn concurrent_releases_agree(t: Test) {
 }
 
 async fn old_guard_cannot_free_the_next_claim(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let old = must_acquire(&*a, t.request(&key)).await;
     release(&old).await;
     let new = must_acquire(&*a, t.request(&key)).await;
@@ -122,7 +128,8 @@ async fn old_guard_cannot_free_the_next_claim(t: Test) {
 }
 
 async fn each_acquire_is_its_own_claim(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let first = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     sleep_until(first.deadline().expect("the claim is not held")).await;
     let second = must_acquire(&*client, t.short_request(&key)).await;
@@ -139,7 +146,9 @@ async fn each_acquire_is_its_own_claim(t: Test) {
 }
 
 async fn drop_releases(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request_with_mode(&key, mode).ttl(t.long_ttl())).await;
     drop(guard);
     let next = b.acquire(t.request_with_mode(&key, conflicting_mode(mode)));
@@ -148,9 +157,12 @@ async fn drop_releases(t: Test, mode: Mode) {
 }
 
 async fn panic_and_abort_release(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = t.short_request(&key).ttl(t.long_ttl());
-    let (client, task_request) = (Arc::clone(&a), request.clone());
+    let client = Arc::clone(&a);
+    let task_request = request.clone();
     let panicked = tokio::spawn(async move {
         let _guard = must_acquire(&*client, task_request).await;
         std::panic::resume_unwind(Box::new("deliberate panic"));
@@ -160,7 +172,8 @@ async fn panic_and_abort_release(t: Test) {
     let next = within(limit, "a panic frees the key", must_acquire(&*b, request.clone())).await;
     release(&next).await;
     let (ready, entered) = tokio::sync::oneshot::channel();
-    let (client, task_request) = (Arc::clone(&a), request.clone());
+    let client = Arc::clone(&a);
+    let task_request = request.clone();
     let aborted = tokio::spawn(async move {
         let _guard = must_acquire(&*client, task_request).await;
         let _ = ready.send(());
@@ -173,7 +186,8 @@ async fn panic_and_abort_release(t: Test) {
 }
 
 async fn guard_outlives_its_client_handle(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key)).await;
     drop(a);
     tokio::time::sleep(t.short_ttl() * 2).await;

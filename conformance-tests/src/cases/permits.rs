@@ -35,7 +35,8 @@ fn limit(n: u32) -> NonZeroU32 {
 
 async fn grants_permits_up_to_the_limit(t: Test) {
     for n in [1, 2, 5] {
-        let (key, clients) = (t.key("a"), t.clients(3).await);
+        let key = t.key("a");
+        let clients = t.clients(3).await;
         let request = || t.short_request(&key).permit(limit(n));
         let mut permits = Vec::new();
         for index in 0..n as usize {
@@ -55,11 +56,14 @@ async fn grants_permits_up_to_the_limit(t: Test) {
 }
 
 async fn concurrency_reaches_but_never_exceeds_the_limit(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(3).await);
-    let (holders, peak) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let key = t.key("a");
+    let clients = t.clients(3).await;
+    let holders = Arc::new(AtomicU32::new(0));
+    let peak = Arc::new(AtomicU32::new(0));
     let tasks: Vec<_> = (0..15)
         .map(|n| {
-            let (client, holders) = (Arc::clone(&clients[n % 3]), Arc::clone(&holders));
+            let client = Arc::clone(&clients[n % 3]);
+            let holders = Arc::clone(&holders);
             let peak = Arc::clone(&peak);
             let request = t.request(&key).permit(limit(3)).timeout(Duration::from_secs(60));
             tokio::spawn(async move {
@@ -85,7 +89,9 @@ async fn concurrency_reaches_but_never_exceeds_the_limit(t: Test) {
 }
 
 async fn one_permit_is_a_mutex(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = || t.request(&key).permit(limit(1));
     let permit = must_acquire(&*a, request()).await;
     assert_busy(&*b, request(), "the only permit is taken").await;
@@ -95,9 +101,12 @@ async fn one_permit_is_a_mutex(t: Test) {
 }
 
 async fn released_permit_admits_one_waiter(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = || t.request(&key).permit(limit(2));
-    let (first, second) = (must_acquire(&*a, request()).await, must_acquire(&*a, request()).await);
+    let first = must_acquire(&*a, request()).await;
+    let second = must_acquire(&*a, request()).await;
     let mut one = tokio::spawn(b.acquire(request()));
     let mut two = tokio::spawn(b.acquire(request()));
     tokio::time::sleep(Duration::from_millis(150)).await;
@@ -120,7 +129,9 @@ async fn released_permit_admits_one_waiter(t: Test) {
 }
 
 async fn unrenewed_permit_expires(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = || t.short_request(&key).permit(limit(2));
     let unrenewed = must_acquire(&*a, request().renew(false)).await;
     let start = now();
@@ -170,7 +181,8 @@ async fn new_limit_waits_for_the_old_holders(t: Test) {
 }
 
 async fn incompatible_mode_is_rejected_immediately(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let permit = must_acquire(&*a, t.request(&key).permit(limit(3))).await;
     let mut others = vec![t.request(&key)];
     if t.capabilities().shared {
@@ -184,7 +196,9 @@ async fn incompatible_mode_is_rejected_immediately(t: Test) {
 }
 
 async fn mode_can_change_once_the_key_is_free(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let modes = [
         Mode::Permit { limit: limit(3) },
         Mode::Exclusive,

@@ -35,7 +35,9 @@ case_group! { "processes";
 const HOUR: i64 = 3600;
 
 async fn exclude_each_other(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     child.acquire("a", t.child_request(&key)).await;
     child.assert_excludes(&*client, t.request(&key), "another process holds it").await;
     assert_eq!(child.release("a").await.detail, "ok");
@@ -48,7 +50,8 @@ async fn exclude_each_other(t: Test) {
 }
 
 async fn counter_stays_exact(t: Test) {
-    let (key, file) = (t.key("a"), t.file("counter"));
+    let key = t.key("a");
+    let file = t.file("counter");
     std::fs::write(&file, "0").expect("failed to create the counter");
     let mut children = Vec::new();
     for _ in 0..4 {
@@ -58,7 +61,8 @@ async fn counter_stays_exact(t: Test) {
         for id in ["x", "y"] {
             let mut request = ChildRequest { ttl: t.normal_ttl(), ..t.child_request(&key) };
             request.timeout = Duration::from_secs(60);
-            let (id, file) = (id.to_owned(), file.clone());
+            let id = id.to_owned();
+            let file = file.clone();
             child.send(Instruction::Count { id, request, file, times: 6 }).await;
         }
     }
@@ -83,8 +87,8 @@ async fn concurrent_first_use(t: Test) {
             children.push(t.child().await);
         }
         for child in &mut children {
-            let (id, request) =
-                ("a".to_owned(), ChildRequest { ttl: t.normal_ttl(), ..t.child_request(&key) });
+            let id = "a".to_owned();
+            let request = ChildRequest { ttl: t.normal_ttl(), ..t.child_request(&key) };
             child
                 .send(Instruction::Count { id, request, file: ensure_counter_file(&t), times: 1 })
                 .await;
@@ -110,7 +114,8 @@ fn ensure_counter_file(t: &Test) -> std::path::PathBuf {
 /// ahead. If a backend used that clock, the child's claim would outlive its TTL and its fencing
 /// token would exceed those of later holders.
 async fn client_clock_skew_has_no_effect(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let (mut child, _clock) = t.child_with_clock(HOUR).await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     let mut request = t.child_request(&key);
@@ -142,7 +147,8 @@ async fn client_clock_skew_has_no_effect(t: Test) {
 
 /// Steps and drift of the holder's wall clock must not change how long its claim lasts.
 async fn client_clock_steps_do_not_affect_a_holder(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let (mut child, clock) = t.child_with_clock(0).await;
     child.acquire("a", t.child_request(&key)).await;
     for ahead in [HOUR, -HOUR] {
@@ -178,7 +184,8 @@ async fn paused_holder_loses_the_key(t: Test) {
 /// Pauses a child that holds `key`, and acquires the key. Returns the paused child, its fencing
 /// token and the new guard.
 async fn take_over_from_paused(t: &Test, key: &str) -> (Child, u64, Guard) {
-    let (client, mut child) = (t.client().await, t.child().await);
+    let client = t.client().await;
+    let mut child = t.child().await;
     let granted = child.acquire("a", t.child_request(key)).await;
     child.pause().await;
     let paused = now();
@@ -190,7 +197,8 @@ async fn take_over_from_paused(t: &Test, key: &str) -> (Child, u64, Guard) {
 }
 
 async fn paused_holder_detects_loss_without_affecting_the_successor(t: Test) {
-    let (key, other) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let other = t.client().await;
     let (mut child, _, guard) = take_over_from_paused(&t, &key).await;
     tokio::time::sleep(t.short_ttl()).await;
     child.resume();
@@ -224,7 +232,8 @@ impl FencedResource {
 }
 
 async fn paused_holder_is_fenced_off(t: Test) {
-    let (key, mut resource) = (t.key("a"), FencedResource::default());
+    let key = t.key("a");
+    let mut resource = FencedResource::default();
     let (child, stale, guard) = take_over_from_paused(&t, &key).await;
     assert!(
         resource.write(guard.fence().expect("no fencing token")),
@@ -260,7 +269,10 @@ async fn late_write_is_rejected_by_redis(t: Test) {
 }
 
 async fn paused_waiter_does_not_block_others(t: Test) {
-    let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut child = t.child().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -279,7 +291,9 @@ async fn paused_waiter_does_not_block_others(t: Test) {
 }
 
 async fn briefly_paused_holder_keeps_its_lock(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
     let mut request = t.child_request(&key);
     request.ttl = t.short_ttl() * 3;
     child.acquire("a", request).await;

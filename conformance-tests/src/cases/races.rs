@@ -66,7 +66,8 @@ struct Grants {
 
 impl Grants {
     fn add(&mut self, guard: &Guard) {
-        let (mode, holders) = (guard.mode(), &self.holders);
+        let mode = guard.mode();
+        let holders = &self.holders;
         let is_reader = mode == Mode::Shared;
         assert_safe!(
             holders.iter().all(|holder| is_reader && *holder == Mode::Shared),
@@ -171,9 +172,11 @@ async fn tokens_increase_across_repeated_tries(t: Test) {
     let clients = t.warm_clients(4, t.long_ttl()).await;
     for modes in conflicting_pairs(&t) {
         let race = Race::start(&t, &clients[0], modes).await;
-        let (start, mut racers) = (Instant::now(), JoinSet::new());
+        let start = Instant::now();
+        let mut racers = JoinSet::new();
         for (index, client) in clients.iter().enumerate() {
-            let (race, client) = (Arc::clone(&race), Arc::clone(client));
+            let race = Arc::clone(&race);
+            let client = Arc::clone(client);
             racers.spawn(async move {
                 for _ in 0..MAX_TRIES {
                     Arc::clone(&race).try_and_release(Arc::clone(&client), index).await;
@@ -192,7 +195,8 @@ async fn tokens_increase_across_repeated_tries(t: Test) {
 /// keeps the key, the delayed call must be refused. If the rival releases it, the delayed call may
 /// be granted, but only with a higher fencing token.
 async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
-    let (rival, (client, network)) = (t.warm_client(t.long_ttl()).await, t.proxied_client().await);
+    let rival = t.warm_client(t.long_ttl()).await;
+    let (client, network) = t.proxied_client().await;
     t.warm_up(&client, t.long_ttl()).await;
     for modes in conflicting_pairs(&t) {
         let race = Race::start(&t, &rival, modes).await;
@@ -203,7 +207,8 @@ async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
             let delayed = tokio::spawn(Arc::clone(&race).try_acquire(Arc::clone(&client), 0));
             let is_delayed = advance(&network, &delayed, forwarded).await;
 
-            let (rival_race, rival) = (Arc::clone(&race), Arc::clone(&rival));
+            let rival_race = Arc::clone(&race);
+            let rival = Arc::clone(&rival);
             let overtaking = tokio::spawn(async move {
                 if rival_keeps_key {
                     return rival_race.try_acquire(rival, 1).await;

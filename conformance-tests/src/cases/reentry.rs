@@ -32,7 +32,9 @@ case_group! { "reentry";
 }
 
 async fn same_owner_reenters(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let request = || t.request(&key).owner("job-7");
     let guards = [
         must_acquire(&*a, request()).await,
@@ -57,7 +59,8 @@ async fn same_owner_reenters(t: Test) {
 }
 
 async fn other_owners_are_refused(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.request(&key).owner("job-7")).await;
     for (why, request) in [
         ("another owner", t.request(&key).owner("job-8")),
@@ -74,14 +77,17 @@ async fn other_owners_are_refused(t: Test) {
 }
 
 async fn same_owner_in_another_client_is_refused(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key).owner("job-7")).await;
     assert_busy(&*b, t.request(&key).owner("job-7"), "re-entrancy is local to a client").await;
     release(&guard).await;
 }
 
 async fn sends_no_request(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let request = || t.request(&key).ttl(t.long_ttl()).owner("job-7");
     let first = must_acquire(&*client, request()).await;
     let before = client.log().len();
@@ -94,7 +100,9 @@ async fn sends_no_request(t: Test) {
 }
 
 async fn bypasses_the_queue(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key).owner("job-7")).await;
     let waiters = [a.acquire(t.request(&key)), b.acquire(t.request(&key))].map(|waiting| {
         tokio::spawn(async move { release(&waiting.await.expect("acquire failed")).await })
@@ -111,7 +119,8 @@ async fn bypasses_the_queue(t: Test) {
 }
 
 async fn free_after_the_last_release_in_any_order(t: Test) {
-    let (client, other) = (t.client().await, t.client().await);
+    let client = t.client().await;
+    let other = t.client().await;
     for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2], [2, 0, 1]] {
         let key = t.key("a");
         let mut guards = Vec::new();
@@ -129,7 +138,9 @@ async fn free_after_the_last_release_in_any_order(t: Test) {
 }
 
 async fn concurrent_acquires_of_one_owner_share_one_claim(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     for _ in 0..5 {
         let tasks: Vec<_> = (0..10)
             .map(|_| tokio::spawn(client.acquire(t.request(&key).ttl(t.long_ttl()).owner("job-7"))))
@@ -161,7 +172,9 @@ async fn concurrent_acquires_of_one_owner_share_one_claim(t: Test) {
 }
 
 async fn lost_claim_is_not_reentered(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     let request = || t.short_request(&key).owner("job-7");
     let first = must_acquire(&*client, request().renew(false)).await;
     let second = must_acquire(&*client, request()).await;
@@ -180,7 +193,8 @@ async fn lost_claim_is_not_reentered(t: Test) {
 }
 
 async fn writer_reenters_as_a_reader(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let writer = must_acquire(&*client, t.request(&key).owner("job-7")).await;
     let reader = must_try_acquire(
         &*client,
@@ -194,7 +208,8 @@ async fn writer_reenters_as_a_reader(t: Test) {
 }
 
 async fn reader_cannot_upgrade(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let reader = must_acquire(&*client, t.request(&key).owner("job-7").shared()).await;
     let writer = t.request(&key).owner("job-7");
     let (took, result) = timed(client.acquire(writer)).await;
@@ -205,10 +220,12 @@ async fn reader_cannot_upgrade(t: Test) {
 }
 
 async fn renewed_until_the_last_release(t: Test) {
-    let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let other = t.client().await;
     let request = || t.short_request(&key).owner("job-7");
-    let (first, second) =
-        (must_acquire(&*client, request()).await, must_acquire(&*client, request()).await);
+    let first = must_acquire(&*client, request()).await;
+    let second = must_acquire(&*client, request()).await;
     release(&first).await;
     tokio::time::sleep(t.short_ttl() * 3).await;
     assert!(second.is_held(), "not renewed after the first guard's release");
@@ -219,7 +236,9 @@ async fn renewed_until_the_last_release(t: Test) {
 }
 
 async fn waiters_of_one_owner_share_the_grant(t: Test) {
-    let (key, client, holder) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
+    let holder = t.client().await;
     let guard = must_acquire(&*holder, t.request(&key)).await;
     let request = || t.request(&key).owner("job-7");
     let waiting = [client.acquire(request()), client.acquire(request())].map(tokio::spawn);

@@ -22,7 +22,9 @@ case_group! { "renewal";
 }
 
 async fn held_for_five_ttls(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
     let end = now() + t.short_ttl() * 5;
     while now() < end {
@@ -40,7 +42,9 @@ async fn held_for_five_ttls(t: Test, mode: Mode) {
 }
 
 async fn disabled_renewal_causes_loss_at_the_deadline(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).renew(false)).await;
     let deadline = guard.deadline().expect("the claim is not held");
     let lost = within(t.short_ttl() + SLACK, "lost() resolves without renewal", guard.lost()).await;
@@ -56,7 +60,8 @@ async fn disabled_renewal_causes_loss_at_the_deadline(t: Test, mode: Mode) {
 }
 
 async fn many_claims_are_all_renewed(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let keys: Vec<String> = (0..40).map(|_| t.key("n")).collect();
     let mut guards = Vec::new();
     for key in &keys {
@@ -79,7 +84,9 @@ async fn many_claims_are_all_renewed(t: Test) {
 }
 
 async fn ends_with_the_guard(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     for _ in 0..10 {
         let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
         tokio::time::sleep(Duration::from_millis(t.random(0..20))).await;
@@ -96,7 +103,8 @@ async fn ends_with_the_guard(t: Test, mode: Mode) {
 }
 
 async fn waiter_and_holder_in_one_client(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     let waiter = client.acquire(t.short_request(&key));
     let hold = async {

@@ -42,8 +42,11 @@ pub(super) async fn on_a_thread<T: Send + 'static>(f: impl FnOnce() -> T + Send 
 }
 
 async fn hold_while_blocked(t: Test, new_runtime: fn() -> Runtime) {
-    let (key, client, rival) = (t.key("a"), t.client().await, t.client().await);
-    let (request, ttl) = (t.short_request(&key), t.short_ttl());
+    let key = t.key("a");
+    let client = t.client().await;
+    let rival = t.client().await;
+    let request = t.short_request(&key);
+    let ttl = t.short_ttl();
     let (acquired, held_guard) = tokio::sync::oneshot::channel();
     let (done, rival_is_done) = tokio::sync::oneshot::channel();
     let holder = on_a_thread(move || {
@@ -96,7 +99,9 @@ async fn acquire_in_new_runtime(
 
 async fn guard_survives_the_runtime_that_acquired_it(t: Test) {
     for new_runtime in [current_thread, multi_thread] {
-        let (key, client, rival) = (t.key("a"), t.client().await, t.client().await);
+        let key = t.key("a");
+        let client = t.client().await;
+        let rival = t.client().await;
         let guard = acquire_in_new_runtime(client, t.short_request(&key), new_runtime).await;
         tokio::time::sleep(t.short_ttl() * 3).await;
         assert!(guard.is_held(), "lost after the runtime shut down: {:?}", guard.loss());
@@ -107,7 +112,8 @@ async fn guard_survives_the_runtime_that_acquired_it(t: Test) {
 }
 
 async fn client_survives_the_runtime_that_created_it(t: Test) {
-    let (key, test) = (t.key("a"), t.clone());
+    let key = t.key("a");
+    let test = t.clone();
     let created = on_a_thread(move || {
         current_thread().block_on(async {
             let client = test.client().await;
@@ -115,10 +121,12 @@ async fn client_survives_the_runtime_that_created_it(t: Test) {
             client
         })
     });
-    let (client, other) = (created.await, t.client().await);
+    let client = created.await;
+    let other = t.client().await;
     let guard = must_acquire(&*client, t.request(&key)).await;
     let waiter = {
-        let (client, request) = (Arc::clone(&client), t.request(&key));
+        let client = Arc::clone(&client);
+        let request = t.request(&key);
         tokio::spawn(async move { must_acquire(&*client, request).await })
     };
     assert_busy(&*other, t.request(&key), "the key is held").await;
@@ -135,14 +143,16 @@ async fn assert_freed(t: &Test, key: &str, why: &str) {
 }
 
 async fn guard_dropped_outside_a_runtime(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let guard = must_acquire(&*client, t.short_request(&key).ttl(t.long_ttl())).await;
     on_a_thread(move || drop(guard)).await;
     assert_freed(&t, &key, "a guard dropped outside a runtime releases").await;
 }
 
 async fn guard_dropped_after_runtime_shutdown(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let request = t.short_request(&key).ttl(t.long_ttl());
     on_a_thread(move || {
         let runtime = current_thread();
@@ -165,14 +175,16 @@ async fn guards_dropped_by_runtime_shutdown(t: Test) {
 
 async fn guards_dropped_by(t: &Test, shut_down: fn(Runtime)) {
     let keys: Vec<_> = ["a", "b", "c", "d", "e", "f"].map(|key| t.key(key)).into();
-    let (client, requests) = (t.client().await, keys.iter().map(|key| t.short_request(key)));
+    let client = t.client().await;
+    let requests = keys.iter().map(|key| t.short_request(key));
     let requests: Vec<_> = requests.map(|request| request.ttl(t.long_ttl())).collect();
     on_a_thread(move || {
         let runtime = multi_thread();
         let (sender, entered) = std::sync::mpsc::channel();
         let count = requests.len();
         for request in requests {
-            let (client, sender) = (Arc::clone(&client), sender.clone());
+            let client = Arc::clone(&client);
+            let sender = sender.clone();
             runtime.spawn(async move {
                 let _guard = must_acquire(&*client, request).await;
                 let _ = sender.send(());
@@ -192,7 +204,8 @@ async fn guards_dropped_by(t: &Test, shut_down: fn(Runtime)) {
 
 /// The acquiring runtime still exists but is not driven, so its connections read no responses.
 async fn guard_released_while_its_runtime_is_not_driven(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let request = t.short_request(&key).ttl(t.long_ttl());
     let (runtime, guard) = on_a_thread(move || {
         let runtime = current_thread();
@@ -210,7 +223,9 @@ async fn guard_released_while_its_runtime_is_not_driven(t: Test) {
 
 async fn waits_on_both_kinds_of_runtime(t: Test) {
     for new_runtime in [current_thread, multi_thread] {
-        let (key, client, holder) = (t.key("a"), t.client().await, t.client().await);
+        let key = t.key("a");
+        let client = t.client().await;
+        let holder = t.client().await;
         let guard = must_acquire(&*holder, t.request(&key)).await;
         let waiting = acquire_in_new_runtime(client, t.request(&key), new_runtime);
         let release_later = async {

@@ -43,7 +43,8 @@ async fn acquire_readers(clients: &[Client], t: &Test, key: &str) -> Vec<Guard> 
 }
 
 async fn readers_hold_the_key_together(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(4).await);
+    let key = t.key("a");
+    let clients = t.clients(4).await;
     let mut guards = acquire_readers(&clients, &t, &key).await;
     guards.extend(acquire_readers(&clients, &t, &key).await);
     tokio::time::sleep(t.short_ttl() * 2).await;
@@ -54,7 +55,8 @@ async fn readers_hold_the_key_together(t: Test) {
 }
 
 async fn writer_waits_for_the_last_reader(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(3).await);
+    let key = t.key("a");
+    let clients = t.clients(3).await;
     let guards = acquire_readers(&clients, &t, &key).await;
     let writer = t.client().await;
     let mut waiting = tokio::spawn(writer.acquire(t.request(&key)));
@@ -71,7 +73,8 @@ async fn writer_waits_for_the_last_reader(t: Test) {
 }
 
 async fn readers_wait_for_the_writer(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(3).await);
+    let key = t.key("a");
+    let clients = t.clients(3).await;
     let guard = must_acquire(&*clients[0], t.request(&key)).await;
     let waiting: Vec<_> = clients
         .iter()
@@ -121,7 +124,8 @@ async fn relay(
 }
 
 async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
-    let (key, stop) = (t.key("a"), Arc::new(AtomicBool::new(false)));
+    let key = t.key("a");
+    let stop = Arc::new(AtomicBool::new(false));
     let first = must_acquire(&*t.client().await, t.request(&key).shared()).await;
     let mut relays = Vec::new();
     for client in t.clients(2).await {
@@ -167,7 +171,10 @@ async fn long_readers_do_not_starve_a_writer(t: Test) {
 }
 
 async fn cancelled_writer_unblocks_readers(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let reader = must_acquire(&*a, t.request(&key).shared()).await;
     let waiting = tokio::spawn(b.acquire(t.request(&key).ttl(t.long_ttl())));
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -180,7 +187,10 @@ async fn cancelled_writer_unblocks_readers(t: Test) {
 }
 
 async fn killed_writer_unblocks_readers(t: Test) {
-    let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let mut child = t.child().await;
     let reader = must_acquire(&*a, t.request(&key).shared()).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     // The child does not report that it is waiting. Allow time for its first request.
@@ -194,14 +204,17 @@ async fn killed_writer_unblocks_readers(t: Test) {
 }
 
 async fn writers_and_readers_never_overlap(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(4).await);
-    let (reading, writing) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let key = t.key("a");
+    let clients = t.clients(4).await;
+    let reading = Arc::new(AtomicU32::new(0));
+    let writing = Arc::new(AtomicU32::new(0));
     let peak_readers = Arc::new(AtomicU32::new(0));
     let tasks: Vec<_> = (0..24)
         .map(|n| {
             let request = t.request(&key).timeout(Duration::from_secs(60));
             let client = Arc::clone(&clients[n % 4]);
-            let (reading, writing) = (Arc::clone(&reading), Arc::clone(&writing));
+            let reading = Arc::clone(&reading);
+            let writing = Arc::clone(&writing);
             let peak_readers = Arc::clone(&peak_readers);
             tokio::spawn(async move {
                 for _ in 0..3 {
@@ -235,7 +248,9 @@ async fn writers_and_readers_never_overlap(t: Test) {
 }
 
 async fn expired_reader_unblocks_the_writer(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let reader = must_acquire(&*a, t.short_request(&key).shared().renew(false)).await;
     let start = now();
     let writer = must_acquire(&*b, t.short_request(&key)).await;
@@ -246,7 +261,10 @@ async fn expired_reader_unblocks_the_writer(t: Test) {
 }
 
 async fn one_of_two_readers_expires(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let unrenewed = must_acquire(&*a, t.short_request(&key).shared().renew(false)).await;
     let renewed = must_acquire(&*b, t.short_request(&key).shared()).await;
     tokio::time::sleep(t.short_ttl() * 2).await;
@@ -261,11 +279,13 @@ async fn one_of_two_readers_expires(t: Test) {
 }
 
 async fn many_readers_in_one_client(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let holders = Arc::new(AtomicU32::new(0));
     let tasks: Vec<_> = (0..30)
         .map(|_| {
-            let (client, request) = (Arc::clone(&client), t.request(&key).shared());
+            let client = Arc::clone(&client);
+            let request = t.request(&key).shared();
             let holders = Arc::clone(&holders);
             tokio::spawn(async move {
                 let guard = must_acquire(&*client, request).await;

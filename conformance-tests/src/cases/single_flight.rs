@@ -35,7 +35,9 @@ async fn allow_fill(cache: &FileCache, readers: u64) {
 
 /// Uses four processes, or four clients if the store is limited to one process.
 async fn thousand_tasks_fill_once(t: Test) {
-    let (key, cache, tasks) = (t.key("a"), FileCache(t.file("cache")), 250);
+    let key = t.key("a");
+    let cache = FileCache(t.file("cache"));
+    let tasks = 250;
     if t.subject().processes().is_ok() {
         let mut children = Vec::new();
         for _ in 0..4 {
@@ -63,14 +65,18 @@ async fn thousand_tasks_fill_once(t: Test) {
 
 /// The waiters are tasks of the filler's client in one round, and of another client in the next.
 async fn interrupted_fill_is_taken_over(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let rounds = Interruption::ALL.into_iter().flat_map(|cause| [(cause, &a), (cause, &b)]);
     for (round, (interruption, waiting_client)) in rounds.enumerate() {
-        let (key, work) = (t.key("a"), InterruptedWork::new(interruption));
+        let key = t.key("a");
+        let work = InterruptedWork::new(interruption);
         let cache = FileCache(t.file(&format!("cache{round}")));
         cache.allow_fills();
         let request = work.request(t.request(&key).ttl(t.long_ttl()));
-        let (client, entry, fill) = (Client::clone(&a), cache.clone(), work.clone().run::<u32>());
+        let client = Client::clone(&a);
+        let entry = cache.clone();
+        let fill = work.clone().run::<u32>();
         let filler = tokio::spawn(async move {
             client.single_flight(request, || entry.lookup(), |_guard| fill).await
         });
@@ -90,8 +96,11 @@ async fn interrupted_fill_is_taken_over(t: Test) {
 }
 
 async fn killed_filler_is_taken_over(t: Test) {
-    let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    let (cache, request) = (FileCache(t.file("cache")), t.child_request(&key));
+    let key = t.key("a");
+    let client = t.client().await;
+    let mut child = t.child().await;
+    let cache = FileCache(t.file("cache"));
+    let request = t.child_request(&key);
     let read = Instruction::ReadCache { id: "a".into(), cache: cache.clone(), tasks: 1, request };
     child.send(read).await;
     eventually(WAIT_LIMIT, "the child fills", || cache.fills() == 1).await;
@@ -106,7 +115,9 @@ async fn killed_filler_is_taken_over(t: Test) {
 }
 
 async fn waiters_time_out_or_find_the_value(t: Test) {
-    let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
+    let key = t.key("a");
+    let holder = t.client().await;
+    let client = t.faulty().await;
     let cache = FileCache(t.file("cache"));
     let read = |timeout| cache.clone().read(client.clone(), t.request(&key).timeout(timeout));
     // Connect first, so that the short timeouts are spent waiting for the key.
@@ -139,7 +150,8 @@ async fn works_in_the_blocking_api(t: Test) {
     let locks = [Lock::new(t.client().await), Lock::new(t.client().await)];
     let request = t.request(&t.key("a"));
     on_a_thread(move || {
-        let (cached, fills) = (AtomicU32::new(0), AtomicU32::new(0));
+        let cached = AtomicU32::new(0);
+        let fills = AtomicU32::new(0);
         let lookup = || Ok(Some(cached.load(Ordering::SeqCst)).filter(|value| *value > 0));
         let overran = locks[0].single_flight(request.clone().max_hold(SLACK), lookup, |guard| {
             while guard.is_held() {

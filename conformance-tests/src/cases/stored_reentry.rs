@@ -29,7 +29,10 @@ case_group! { "stored_reentry";
 }
 
 async fn owner_reenters_from_another_client(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let request = || t.request(&key).owner("job-7");
     let first = must_acquire(&*a, request()).await;
     let second = must_try_acquire(&*b, request(), "the same owner holds the key").await;
@@ -60,7 +63,8 @@ async fn owner_reenters_from_another_client(t: Test) {
 }
 
 async fn free_after_the_last_client_releases_in_any_order(t: Test) {
-    let (clients, other) = (t.clients(3).await, t.client().await);
+    let clients = t.clients(3).await;
+    let other = t.client().await;
     for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2], [2, 0, 1]] {
         let key = t.key("a");
         let mut guards = Vec::new();
@@ -84,7 +88,10 @@ async fn free_after_the_last_client_releases_in_any_order(t: Test) {
 
 /// A client's repeated attempts and releases must not affect the owner's claim in another client.
 async fn repeated_requests_from_another_client_count_once(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let request = || t.request(&key).owner("job-7");
     let first = must_acquire(&*a, request()).await;
     for _ in 0..3 {
@@ -118,7 +125,10 @@ async fn repeated_requests_from_another_client_count_once(t: Test) {
 }
 
 async fn another_client_bypasses_the_queue(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let first = must_acquire(&*a, t.request(&key).owner("job-7")).await;
     let waiters = [b.acquire(t.request(&key)), c.acquire(t.request(&key))].map(|waiting| {
         tokio::spawn(async move { release(&waiting.await.expect("acquire failed")).await })
@@ -137,9 +147,13 @@ async fn another_client_bypasses_the_queue(t: Test) {
 }
 
 async fn rival_acquires_after_the_last_client_releases(t: Test) {
-    let (key, a, b, rival) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let rival = t.client().await;
     let request = || t.request(&key).owner("job-7").ttl(t.long_ttl());
-    let (first, second) = (must_acquire(&*a, request()).await, must_acquire(&*b, request()).await);
+    let first = must_acquire(&*a, request()).await;
+    let second = must_acquire(&*b, request()).await;
     let mut waiting = tokio::spawn(rival.acquire(t.request(&key)));
     release(&first).await;
     let early = tokio::time::timeout(t.max_wake_latency(), &mut waiting).await;
@@ -152,16 +166,16 @@ async fn rival_acquires_after_the_last_client_releases(t: Test) {
 
 /// The key is held until the owner's last claim expires, whichever claim was acquired first.
 async fn latest_expiry_across_clients_applies(t: Test) {
-    let (a, b, c) = (t.client().await, t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     for long_first in [true, false] {
         let key = t.key("a");
         let short = || t.short_request(&key).owner("job-7").renew(false);
         let long = || short().ttl(t.short_ttl() * 3);
         let (one, two) = if long_first { (long(), short()) } else { (short(), long()) };
-        let (one, two) = (
-            must_acquire(&*a, one).await,
-            must_try_acquire(&*b, two, "the same owner holds the key").await,
-        );
+        let one = must_acquire(&*a, one).await;
+        let two = must_try_acquire(&*b, two, "the same owner holds the key").await;
         let (short, long) = if long_first { (&two, &one) } else { (&one, &two) };
         sleep_until(
             short.deadline().expect("the claim is not held") + t.granularity() + t.short_ttl() / 2,
@@ -185,7 +199,10 @@ async fn latest_expiry_across_clients_applies(t: Test) {
 }
 
 async fn writer_reenters_as_a_reader_from_another_client(t: Test) {
-    let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let c = t.client().await;
     let writer = must_acquire(&*a, t.request(&key).owner("job-7")).await;
     let reader = t.request(&key).owner("job-7").shared();
     let reader = must_try_acquire(&*b, reader, "the same owner holds the key exclusively").await;
@@ -197,7 +214,9 @@ async fn writer_reenters_as_a_reader_from_another_client(t: Test) {
 }
 
 async fn reader_cannot_upgrade_from_another_client(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let reader = must_acquire(&*a, t.request(&key).owner("job-7").shared()).await;
     assert_busy(&*b, t.request(&key).owner("job-7"), "a reader holds the key").await;
     release(&reader).await;
@@ -233,14 +252,16 @@ async fn kill_one_of_two(t: &Test, key: &str, victim: usize) -> [Child; 2] {
 }
 
 async fn killed_first_process_leaves_the_key_to_the_second(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let [_, mut survivor] = kill_one_of_two(&t, &key, 0).await;
     assert_eq!(survivor.release("a").await.detail, "ok");
     assert_free(&*client, t.request(&key), "the killed process's claim has expired").await;
 }
 
 async fn killed_second_process_leaves_the_key_to_the_first(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let client = t.client().await;
     let [mut survivor, _] = kill_one_of_two(&t, &key, 1).await;
     survivor.kill().await;
     let limit = t.short_ttl() + t.granularity() + SLACK;

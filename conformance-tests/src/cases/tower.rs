@@ -102,12 +102,14 @@ async fn call(lock: &Arc<dyn DistributedLock>, handler: &Handler, job: Job) -> R
 }
 
 async fn requests_for_one_key_are_serialized(t: Test) {
-    let (key, handler) = (t.key("a"), Handler::default());
+    let key = t.key("a");
+    let handler = Handler::default();
     let mut tasks = Vec::new();
     for client in t.clients(2).await {
         for _ in 0..3 {
             let job = Job::new(t.request(&key), Duration::from_millis(5));
-            let (client, handler) = (Arc::clone(&client), handler.clone());
+            let client = Arc::clone(&client);
+            let handler = handler.clone();
             tasks.push(tokio::spawn(async move { call(&client, &handler, job).await }));
         }
     }
@@ -116,16 +118,18 @@ async fn requests_for_one_key_are_serialized(t: Test) {
             within(WAIT_LIMIT, "every request is handled", task).await.expect("task panicked");
         assert!(response.expect("request failed").is_some(), "handled without the lock");
     }
-    let (client, guard) =
-        (t.client().await, must_acquire(&*t.client().await, t.request(&key)).await);
+    let client = t.client().await;
+    let guard = must_acquire(&*t.client().await, t.request(&key)).await;
     let free = call(&client, &handler, Job::new(None, Duration::ZERO)).await;
     assert_eq!(free, Ok(None), "a request without a key must not take a lock");
     release(&guard).await;
 }
 
 async fn busy_or_lost_key_rejects_the_request(t: Test) {
-    let (key, handler) = (t.key("a"), Handler::default());
-    let (client, other) = (t.client().await, t.client().await);
+    let key = t.key("a");
+    let handler = Handler::default();
+    let client = t.client().await;
+    let other = t.client().await;
     let guard = must_acquire(&*other, t.request(&key)).await;
     let busy = Job::new(t.request(&key).timeout(Duration::ZERO), Duration::ZERO);
     assert_eq!(call(&client, &handler, busy).await, Err("timeout"));

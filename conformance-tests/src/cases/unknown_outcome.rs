@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Exchanged, Fault, Faulty, Op};
+use lockkit_core::testing::{Fault, Faulty, LogEntry, Op};
 use lockkit_core::{DistributedLock, Error, LockExt, Stage};
 
 use crate::cases::case::case_group;
@@ -29,7 +29,7 @@ case_group! { "unknown_outcome";
     unresponsive_store_does_not_block_callers engine;
 }
 
-fn logged_attempts(client: &Faulty) -> Vec<Exchanged> {
+fn logged_attempts(client: &Faulty) -> Vec<LogEntry> {
     client.log().into_iter().filter(|e| matches!(e.op, Op::Attempt(_))).collect()
 }
 
@@ -54,7 +54,8 @@ async fn assert_freed_before_expiry(t: &Test, key: &str, why: &str) {
 
 async fn acquire_recovers_its_claim_after_a_lost_response(t: Test, mode: lockkit_core::Mode) {
     for fault in [Fault::LoseAnswer, Fault::HangAfter] {
-        let (key, client) = (t.key("a"), t.faulty().await);
+        let key = t.key("a");
+        let client = t.faulty().await;
         client.next(Op::Attempt(Stage::First), fault.clone());
         let request = t.request_with_mode(&key, mode).ttl(t.long_ttl());
         let request = request.op_timeout(Duration::from_millis(600));
@@ -68,7 +69,8 @@ async fn acquire_recovers_its_claim_after_a_lost_response(t: Test, mode: lockkit
 }
 
 async fn try_with_a_lost_response_leaves_no_claim(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     client.next(Op::Attempt(Stage::Try), Fault::LoseAnswer);
     let result = client.try_acquire(t.request(&key).ttl(ttl())).await;
     match result {
@@ -81,7 +83,8 @@ async fn try_with_a_lost_response_leaves_no_claim(t: Test) {
 
 async fn hanging_acquire_returns_in_time_and_is_cleaned_up(t: Test) {
     for fault in [Fault::Hang, Fault::HangAfter, Fault::DelayAnswer(Duration::from_millis(700))] {
-        let (key, client) = (t.key("a"), t.faulty().await);
+        let key = t.key("a");
+        let client = t.faulty().await;
         client.all(&fault);
         let wait = Duration::from_millis(300);
         let request = t.short_request_with_default_op_timeout(&key).ttl(ttl()).timeout(wait);
@@ -97,7 +100,8 @@ async fn hanging_acquire_returns_in_time_and_is_cleaned_up(t: Test) {
 
 async fn hanging_try_returns_in_time_and_is_cleaned_up(t: Test) {
     for fault in [Fault::Hang, Fault::HangAfter] {
-        let (key, client) = (t.key("a"), t.faulty().await);
+        let key = t.key("a");
+        let client = t.faulty().await;
         client.next(Op::Attempt(Stage::Try), fault.clone());
         let wait = Duration::from_millis(200);
         let request = t.request(&key).ttl(ttl()).op_timeout(wait);
@@ -109,7 +113,8 @@ async fn hanging_try_returns_in_time_and_is_cleaned_up(t: Test) {
 }
 
 async fn grant_received_after_its_deadline_is_discarded(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     // The local deadline has passed by the time the response is read.
     client.next(
         Op::Attempt(Stage::First),
@@ -123,7 +128,8 @@ async fn grant_received_after_its_deadline_is_discarded(t: Test) {
 }
 
 async fn release_with_a_lost_response_frees_the_key(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let guard = must_acquire(&*client, t.request(&key).ttl(t.long_ttl())).await;
     client.next(Op::Release, Fault::LoseAnswer);
     match guard.release().await {
@@ -139,7 +145,8 @@ async fn release_with_a_lost_response_frees_the_key(t: Test) {
 
 async fn hanging_release_is_reported_and_retried(t: Test) {
     for fault in [Fault::Hang, Fault::HangAfter] {
-        let (key, client) = (t.key("a"), t.faulty().await);
+        let key = t.key("a");
+        let client = t.faulty().await;
         // Connect first: an attempt that times out prolongs the cleanup by a TTL.
         release(&must_acquire(&*client, t.request(&key).ttl(ttl())).await).await;
         let limit = Duration::from_millis(200);
@@ -155,7 +162,9 @@ async fn hanging_release_is_reported_and_retried(t: Test) {
 }
 
 async fn failing_release_frees_the_key_later(t: Test) {
-    let (key, client, other) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
+    let other = t.client().await;
     let guard = must_acquire(&*client, t.request(&key).ttl(t.long_ttl())).await;
     client.every(Op::Release, Fault::Refuse);
     drop(guard);
@@ -168,7 +177,8 @@ async fn failing_release_frees_the_key_later(t: Test) {
 }
 
 async fn failed_release_clears_local_state(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let guard = must_acquire(&*client, t.short_request(&key).owner("job-7")).await;
     client.all(&Fault::Refuse);
     assert!(guard.release().await.is_err());
@@ -183,7 +193,8 @@ async fn failed_release_clears_local_state(t: Test) {
 }
 
 async fn client_recovers_after_an_outage(t: Test) {
-    let (key, client) = (t.key("a"), t.faulty().await);
+    let key = t.key("a");
+    let client = t.faulty().await;
     let guard = must_acquire(
         &*client,
         t.short_request_with_default_op_timeout(&key).ttl(t.short_ttl() * 3),

@@ -35,7 +35,9 @@ case_group! { "waiting";
 }
 
 async fn returns_within_the_timeout(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request_with_mode(&key, conflicting_mode(mode))).await;
     for millis in [1, 20, 100, 300, 700] {
         let wait = Duration::from_millis(millis);
@@ -48,7 +50,9 @@ async fn returns_within_the_timeout(t: Test, mode: Mode) {
 }
 
 async fn zero_timeout_and_try_return_immediately(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     for _ in 0..5 {
         let zero = timed(b.acquire(t.request(&key).timeout(Duration::ZERO))).await;
@@ -64,7 +68,9 @@ async fn zero_timeout_and_try_return_immediately(t: Test) {
 }
 
 async fn error_reports_wait_time_and_attempts(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.warm_client(t.normal_ttl()).await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let wait = Duration::from_millis(600);
     let refusal = expect_not_acquired(
@@ -80,7 +86,8 @@ async fn error_reports_wait_time_and_attempts(t: Test) {
 }
 
 async fn waiter_acquires_after_a_release(t: Test, mode: Mode) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for waiter in [&a, &b] {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.request_with_mode(&key, conflicting_mode(mode))).await;
@@ -97,7 +104,8 @@ async fn waiter_acquires_after_a_release(t: Test, mode: Mode) {
 /// The release comes at a random time. A waiter must retry after subscribing, or it would miss a
 /// release just before the subscription.
 async fn notification_wakes_a_waiter_without_polling(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let b = t.client_with("poll_min=30s&poll_max=30s").await;
     let request = || t.request(&key).ttl(t.long_ttl());
     for _ in 0..6 {
@@ -111,7 +119,8 @@ async fn notification_wakes_a_waiter_without_polling(t: Test) {
 }
 
 async fn waiter_that_loses_the_race_is_notified_again(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let slow_polling = "poll_min=30s&poll_max=30s";
     let clients = [t.client_with(slow_polling).await, t.client_with(slow_polling).await];
     let request = || t.request(&key).ttl(t.long_ttl());
@@ -130,7 +139,8 @@ async fn waiter_that_loses_the_race_is_notified_again(t: Test) {
 }
 
 async fn waits_without_a_limit(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     let variants: [fn(Request) -> Request; 2] =
         [Request::wait_forever, |request| request.timeout(Duration::MAX)];
     for unlimited in variants {
@@ -149,7 +159,9 @@ async fn waits_without_a_limit(t: Test) {
 }
 
 async fn wait_is_not_limited_by_the_ttl(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.short_request(&key).ttl(t.short_ttl() * 5)).await;
     let waiting = b.acquire(t.short_request(&key));
     let hold = async {
@@ -164,7 +176,9 @@ async fn wait_is_not_limited_by_the_ttl(t: Test) {
 }
 
 async fn grant_after_a_long_wait_has_a_full_ttl(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let waiting = b.acquire(t.short_request(&key).renew(false));
     let hold = async {
@@ -184,7 +198,9 @@ async fn grant_after_a_long_wait_has_a_full_ttl(t: Test) {
 }
 
 async fn long_idle_waiter_still_acquires(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let waiting = tokio::spawn(b.acquire(t.short_request(&key)));
     tokio::time::sleep(t.short_ttl() * 6).await;
@@ -200,7 +216,9 @@ async fn long_idle_waiter_still_acquires(t: Test) {
 }
 
 async fn timeouts_in_a_row(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     for _ in 0..60 {
         let wait = Duration::from_millis(t.random(0..20));
@@ -217,11 +235,13 @@ async fn timeouts_in_a_row(t: Test) {
 }
 
 async fn every_waiter_of_every_client_acquires(t: Test) {
-    let (key, clients) = (t.key("a"), t.clients(5).await);
+    let key = t.key("a");
+    let clients = t.clients(5).await;
     let guard = must_acquire(&*clients[0], t.request(&key)).await;
     let waiters: Vec<_> = (0..20)
         .map(|n| {
-            let (client, request) = (Arc::clone(&clients[n % 5]), t.request(&key));
+            let client = Arc::clone(&clients[n % 5]);
+            let request = t.request(&key);
             let request = request.timeout(Duration::from_secs(40));
             tokio::spawn(async move { release(&must_acquire(&*client, request).await).await })
         })
@@ -234,19 +254,23 @@ async fn every_waiter_of_every_client_acquires(t: Test) {
 }
 
 async fn default_wait_from_the_url(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let b = t.client_with("timeout=200ms").await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     let refusal = expect_not_acquired(b.acquire(key.as_str()).await, "an acquire of a held key");
     let waited = refusal.waited;
     // The upper bound is the default timeout.
-    let (min, max) = (Duration::from_millis(200), Duration::from_secs(5));
+    let min = Duration::from_millis(200);
+    let max = Duration::from_secs(5);
     assert!(waited >= min && waited < max, "`timeout=200ms`, waited {waited:?}");
     release(&guard).await;
 }
 
 async fn error_reports_a_claim_of_the_same_client(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     release(&must_acquire(&*b, t.request(&key)).await).await;
     let guard = must_acquire(&*a, t.request(&key)).await;
     for (client, is_holder) in [(&a, true), (&b, false)] {

@@ -37,7 +37,8 @@ pub(super) async fn list(client: &Client, prefix: &str) -> Vec<String> {
 }
 
 async fn are_listed_by_prefix_and_removed(t: Test) {
-    let (writer, reader) = (t.client().await, t.client().await);
+    let writer = t.client().await;
+    let reader = t.client().await;
     assert!(list(&reader, "w").await.is_empty(), "an unused store has watermarks");
     assert!(!remove(&writer, "w").await, "an unused store has a watermark");
     // The names contain the wildcards of SQL and Redis, and characters that backends encode.
@@ -80,7 +81,8 @@ async fn are_listed_by_prefix_and_removed(t: Test) {
 
 /// A job's record relies on this: it is read in the reverse order of its writes.
 async fn are_read_in_order(t: Test) {
-    let (writer, reader) = (t.client().await, t.client().await);
+    let writer = t.client().await;
+    let reader = t.client().await;
     // The order of the names differs from that of the reads.
     let names = ["b", "d", "a", "c"];
     let writing = tokio::spawn(async move {
@@ -107,7 +109,8 @@ async fn listing_spans_several_pages(t: Test) {
     let names: Vec<_> = (0..1040).map(|index| format!("page:{index:04}")).collect();
     raise(&client, "other", 1).await;
     let writers = names.chunks(130).map(|chunk| {
-        let (client, chunk) = (Client::clone(&client), chunk.to_vec());
+        let client = Client::clone(&client);
+        let chunk = chunk.to_vec();
         tokio::spawn(async move {
             for name in chunk {
                 raise(&client, &name, 1).await;

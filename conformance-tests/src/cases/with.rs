@@ -36,7 +36,9 @@ case_group! { "with";
 }
 
 async fn releases_when_the_work_returns(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
     let work = |guard: Arc<Guard>| async {
         assert_busy(&*b, t.request(&key), "the work is running under the lock").await;
         guard
@@ -47,8 +49,11 @@ async fn releases_when_the_work_returns(t: Test) {
 }
 
 async fn releases_when_the_work_panics(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let (retained, request) = (Arc::new(Mutex::new(None)), t.request(&key).ttl(t.long_ttl()));
+    let key = t.key("a");
+    let a = t.client().await;
+    let b = t.client().await;
+    let retained = Arc::new(Mutex::new(None));
+    let request = t.request(&key).ttl(t.long_ttl());
     let slot = Arc::clone(&retained);
     let working = tokio::spawn(async move {
         let work = |guard: Arc<Guard>| async move {
@@ -64,9 +69,11 @@ async fn releases_when_the_work_panics(t: Test) {
 }
 
 async fn releases_when_dropped_at_each_poll(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for polls in 0..MAX_POLLS {
-        let (key, section) = (t.key("a"), CriticalSection::default());
+        let key = t.key("a");
+        let section = CriticalSection::default();
         let work = |_guard| async {
             let _inside = section.enter();
             tokio::task::yield_now().await;
@@ -87,9 +94,12 @@ async fn releases_when_dropped_at_each_poll(t: Test) {
 /// The work is never polled once another client holds the key. The next poll of `with` drops the
 /// work, even if the task was paused until after the other client acquired.
 async fn work_stops_before_a_rival_acquires(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let a = t.client().await;
+    let b = t.client().await;
     for paused in [false, true] {
-        let (key, section, polls) = (t.key("a"), CriticalSection::default(), AtomicUsize::new(0));
+        let key = t.key("a");
+        let section = CriticalSection::default();
+        let polls = AtomicUsize::new(0);
         let started = Notify::new();
         let mut working = pin!(a.with(t.short_request(&key).renew(false), |_guard| async {
             let _inside = section.enter();
@@ -127,7 +137,8 @@ async fn work_stops_before_a_rival_acquires(t: Test) {
 }
 
 async fn loss_is_reported_even_if_the_work_completes(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
+    let key = t.key("a");
+    let a = t.client().await;
     let max_hold = t.short_ttl() / 2;
     let working = a.with(t.request(&key).max_hold(max_hold), |_guard| async {
         // Work that does not await cannot be cancelled.
@@ -137,7 +148,9 @@ async fn loss_is_reported_even_if_the_work_completes(t: Test) {
 }
 
 async fn output_is_returned_if_the_release_hangs(t: Test) {
-    let (key, a, b) = (t.key("a"), t.faulty().await, t.client().await);
+    let key = t.key("a");
+    let a = t.faulty().await;
+    let b = t.client().await;
     a.next(Op::Release, Fault::Hang);
     let request = t.request(&key).ttl(t.long_ttl()).op_timeout(Duration::from_millis(200));
     let working = within(

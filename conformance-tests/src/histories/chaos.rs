@@ -7,13 +7,13 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use lockkit_core::BootInstant;
-use lockkit_core::internal::SHORT_GRACE_PERIOD;
+use lockkit_core::support::SHORT_GRACE_PERIOD;
 use lockkit_measure::history::{
-    Broken, Outcome, RunContext, SLACK, check, count_declared_overlaps,
+    Outcome, RunContext, SLACK, Violation, check, count_declared_overlaps,
 };
 
 use super::child::ChildConfig;
-use super::fault::{self, Fault, FaultLog, Scene};
+use super::fault::{self, Fault, FaultContext, FaultLog};
 use super::process::{History, Message, Process, receive_until};
 use super::timeline;
 
@@ -32,10 +32,9 @@ const FAULTS_PER_HURRIED_FAULT: usize = 3;
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A chaos test, in which worker processes acquire locks while faults are injected.
-#[doc(alias = "ChaosTest")]
 #[derive(Debug)]
 #[must_use]
-pub struct Storm<'a> {
+pub struct ChaosTest<'a> {
     urls: Vec<String>,
     ttl: Duration,
     passes: usize,
@@ -48,7 +47,7 @@ pub struct Storm<'a> {
     faults: Vec<Vec<Fault<'a>>>,
 }
 
-impl<'a> Storm<'a> {
+impl<'a> ChaosTest<'a> {
     /// Creates a test with one worker process per URL. `ttl` must match the TTL that the URLs or
     /// the backend's defaults set.
     pub fn new(urls: Vec<String>, ttl: Duration) -> Self {
@@ -91,8 +90,7 @@ impl<'a> Storm<'a> {
     }
 
     /// Requires fencing tokens to be unique across all keys.
-    #[doc(alias = "global_fencing_tokens")]
-    pub fn with_fences_of_one_order(mut self) -> Self {
+    pub fn global_fencing_tokens(mut self) -> Self {
         self.global_fences = true;
         self
     }
@@ -106,7 +104,7 @@ impl<'a> Storm<'a> {
     }
 
     /// Declares that the store is AP, so that its grace period of 2 s covers only the holders that can
-    /// reach it. See [`Scene::lose_claims`].
+    /// reach it. See [`FaultContext::lose_claims`].
     pub fn with_short_grace_period(mut self) -> Self {
         self.short_grace_period = Some(SHORT_GRACE_PERIOD);
         self
@@ -125,14 +123,15 @@ impl<'a> Storm<'a> {
     /// # Panics
     /// If a worker exits early or fails to shut down, no worker sends a message for 30 s, the run
     /// exceeds its duration by 240 s, grants do not resume after a grace period, or clients that form batches have confirmed none.
-    pub fn run(self) -> Told {
+    pub fn run(self) -> ChaosReport {
         let seed = self.seed.or_else(|| env_number("HISTORIES_SEED"));
         let seed = seed.unwrap_or_else(|| fastrand::u64(..));
         println!("HISTORIES_SEED={seed}");
         let min_grants =
             env_number("HISTORIES_PASSES").map_or(self.passes, |passes| passes as usize);
         let (processes, messages) = self.start(seed);
-        let (start, min_duration) = (Instant::now(), self.min_duration);
+        let start = Instant::now();
+        let min_duration = self.min_duration;
         let mut history = History::default();
         let progress = Progress::default();
         let settings = (self.ttl, seed);
@@ -178,17 +177,21 @@ impl<'a> Storm<'a> {
         let picture = broken.first().and_then(|first| timeline::save(first, &passes, &faults));
         let granted = passes.iter().filter(|pass| pass.hold().is_some()).count();
         let keys = passes.iter().map(|pass| pass.key.clone()).collect();
-        let (passes, revocations, faults) = (passes.len(), context.revocations, faults.len());
-        Told { seed, broken, passes, granted, faults, declared, picture, keys, revocations }
+        let passes = passes.len();
+        let revocations = context.revocations;
+        let faults = faults.len();
+        ChaosReport { seed, broken, passes, granted, faults, declared, picture, keys, revocations }
     }
 
     /// Starts the processes, and waits until all of them have reached their servers.
     fn start(&self, seed: u64) -> (Vec<Process>, Receiver<Message>) {
         let (sender, messages) = channel();
         let start = |(index, url): (usize, &String)| {
-            let (processes, url) = (self.urls.len(), url.clone());
+            let processes = self.urls.len();
+            let url = url.clone();
             let seed = seed.wrapping_add(index as u64);
-            let (ttl, subject) = (self.ttl, self.subject.to_owned());
+            let ttl = self.ttl;
+            let subject = self.subject.to_owned();
             let config = ChildConfig { index, processes, seed, ttl, subject, url };
             Process::start(config, sender.clone())
         };
@@ -203,10 +206,9 @@ impl<'a> Storm<'a> {
 }
 
 /// The report of a chaos test.
-#[doc(alias = "ChaosReport")]
 #[derive(Debug)]
 #[must_use]
-pub struct Told {
+pub struct ChaosReport {
     /// The seed that repeats the run's random choices.
     pub seed: u64,
     /// The number of recorded acquires, successful or not.
@@ -216,7 +218,7 @@ pub struct Told {
     /// The number of injected faults.
     pub faults: usize,
     /// The violations found.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<Violation>,
     /// The number of overlapping holds during faults that the backend declares as exceptions to
     /// mutual exclusion. These are not violations.
     pub declared: usize,
@@ -228,7 +230,7 @@ pub struct Told {
     revocations: Vec<(BootInstant, BootInstant)>,
 }
 
-impl Told {
+impl ChaosReport {
     /// Asserts that the run had no violations.
     ///
     /// # Panics
@@ -288,7 +290,7 @@ fn inject_faults_during<'a>(
     std::thread::scope(|scope| {
         let spawn_injector = |(n, faults): (u64, Vec<Fault<'a>>)| {
             let rng = fastrand::Rng::with_seed(seed ^ (n + 1) << 32);
-            let scene = Scene { rng, ttl, start, processes, log: FaultLog::default() };
+            let scene = FaultContext { rng, ttl, start, processes, log: FaultLog::default() };
             scope.spawn(move || inject_repeatedly(faults, scene, progress))
         };
         let threads: Vec<_> = (0..).zip(lists).map(spawn_injector).collect();
@@ -311,7 +313,7 @@ impl Drop for StopOnDrop<'_> {
 /// Injects `faults` in rounds until the run stops.
 fn inject_repeatedly(
     mut faults: Vec<Fault<'_>>,
-    mut scene: Scene<'_>,
+    mut scene: FaultContext<'_>,
     progress: &Progress,
 ) -> FaultLog {
     // The grace period, and the leases that a fault has orphaned.
@@ -361,7 +363,7 @@ fn report(history: &History, took: Duration, logs: &[FaultLog]) {
             },
         };
         *outcomes.entry(outcome).or_default() += 1;
-        longest = longest.max(pass.ended.since(pass.asked));
+        longest = longest.max(pass.ended.since(pass.requested_at));
     }
     println!("outcomes after {took:?}: {outcomes:?}; longest acquire: {longest:?}");
     let stalled: Duration = history.stalls.iter().map(|stall| stall.to.since(stall.from)).sum();

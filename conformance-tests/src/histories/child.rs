@@ -10,7 +10,7 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     BootInstant, DistributedLock, Error, Event, LockExt, Mode, Request, Subscriber,
 };
-use lockkit_measure::history::{Holder, Outcome, Pass, watch_stalls};
+use lockkit_measure::history::{Holder, LockCycle, Outcome, watch_stalls};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::workload::{Workload, workloads};
@@ -76,7 +76,7 @@ impl ChildConfig {
     }
 }
 
-/// Runs a worker process of a chaos test ([`Storm`](super::Storm)).
+/// Runs a worker process of a chaos test ([`ChaosTest`](super::ChaosTest)).
 ///
 /// A test target with chaos tests needs a top-level test named `child` that only calls this
 /// function. It returns immediately unless a chaos test started the process.
@@ -189,7 +189,7 @@ impl Worker {
     }
 
     /// Acquires, holds and releases one lock. Returns `None` if the acquire was cancelled.
-    async fn run_cycle(&mut self, stop: &AtomicBool) -> Option<Pass> {
+    async fn run_cycle(&mut self, stop: &AtomicBool) -> Option<LockCycle> {
         let key = self.workload.keys[self.rng.usize(..self.workload.keys.len())].clone();
         let shared = self.rng.u32(0..100) < self.workload.shared_percent;
         let mode = if shared { Mode::Shared } else { self.workload.mode };
@@ -207,7 +207,15 @@ impl Worker {
         };
         let ended = BootInstant::now();
         let process = self.process;
-        let pass = |outcome| Pass { process, key: key.clone(), mode, asked, ended, limit, outcome };
+        let pass = |outcome| LockCycle {
+            process,
+            key: key.clone(),
+            mode,
+            requested_at: asked,
+            ended,
+            limit,
+            outcome,
+        };
         Some(match result {
             Ok(guard) => {
                 let mut holder = Holder::new(guard);

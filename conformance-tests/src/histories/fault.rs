@@ -10,7 +10,7 @@ use lockkit_measure::history::{RunContext, Stall};
 
 use super::process::Process;
 use super::routes::Routes;
-use crate::servers::{Cut, Proxy, Toward};
+use crate::servers::{Disconnect, Proxy, Toward};
 
 /// The name of the fault that only slows the network down.
 pub(crate) const LATENCY: &str = "latency";
@@ -20,26 +20,27 @@ pub struct Fault<'a> {
     name: &'static str,
     /// Whether the fault can explain a lost lock or a timeout.
     explains_failures: bool,
-    act: Box<dyn FnMut(&mut Scene<'_>) + Send + 'a>,
+    act: Box<dyn FnMut(&mut FaultContext<'_>) + Send + 'a>,
 }
 
 impl<'a> Fault<'a> {
     /// Creates a fault from an action, which must block for the duration of the fault.
-    pub fn new(name: &'static str, act: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
+    pub fn new(name: &'static str, act: impl FnMut(&mut FaultContext<'_>) + Send + 'a) -> Self {
         Self { name, explains_failures: true, act: Box::new(act) }
     }
 
     /// Appends a step to the fault, such as waiting for the servers to recover.
     #[must_use]
-    pub fn then(self, next: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
-        let (mut act, mut next) = (self.act, next);
+    pub fn then(self, next: impl FnMut(&mut FaultContext<'_>) + Send + 'a) -> Self {
+        let mut act = self.act;
+        let mut next = next;
         Self::new(self.name, move |scene| {
             act(scene);
             next(scene);
         })
     }
 
-    /// Declares that this fault may drop [volatile](super::Storm::volatile) claims, and that other
+    /// Declares that this fault may drop [volatile](super::ChaosTest::volatile) claims, and that other
     /// clients may acquire their keys at once.
     #[must_use]
     pub fn ending_claims(self) -> Self {
@@ -47,7 +48,7 @@ impl<'a> Fault<'a> {
     }
 
     /// Declares that this fault is a restart or failover that may drop claims. See
-    /// [`Scene::lose_claims`].
+    /// [`FaultContext::lose_claims`].
     #[must_use]
     pub fn losing_claims(self) -> Self {
         self.recorded_in(|log| &mut log.covered_losses)
@@ -118,10 +119,10 @@ impl<'a> Fault<'a> {
     /// delivered byte by byte, and a partition that outlasts the TTL.
     pub fn of_connections(routes: &'a Routes) -> [Self; 5] {
         let proxies = routes.proxies();
-        let random_proxy = |scene: &mut Scene<'_>| &proxies[scene.number(proxies.len())];
+        let random_proxy = |scene: &mut FaultContext<'_>| &proxies[scene.number(proxies.len())];
         [
             Self::new("connections cut", move |scene| {
-                random_proxy(scene).cut(Cut::Reset);
+                random_proxy(scene).disconnect(Disconnect::Reset);
             }),
             Self::new("answers held", move |scene| {
                 let proxy = random_proxy(scene);
@@ -131,18 +132,18 @@ impl<'a> Fault<'a> {
             }),
             Self::new("answers lost", move |scene| {
                 let proxy = random_proxy(scene);
-                proxy.swallow(Toward::Client);
+                proxy.blackhole(Toward::Client);
                 scene.wait(100..900);
                 stop_swallowing(proxy, Toward::Client);
             }),
             Self::new("answers dripping", move |scene| {
                 let proxy = random_proxy(scene);
-                proxy.drip(Toward::Client, Duration::from_millis(2));
+                proxy.throttle(Toward::Client, Duration::from_millis(2));
                 scene.wait(100..900);
-                proxy.drip(Toward::Client, Duration::ZERO);
+                proxy.throttle(Toward::Client, Duration::ZERO);
             }),
             Self::new("machine cut off", move |scene| {
-                proxies.iter().for_each(|proxy| proxy.swallow(Toward::Both));
+                proxies.iter().for_each(|proxy| proxy.blackhole(Toward::Both));
                 let ttl = scene.ttl;
                 std::thread::sleep(ttl + scene.millis(300..900));
                 for proxy in proxies {
@@ -165,12 +166,13 @@ impl<'a> Fault<'a> {
         Self { explains_failures: false, ..fault }
     }
 
-    pub(super) fn act(&mut self, scene: &mut Scene<'_>) {
+    pub(super) fn act(&mut self, scene: &mut FaultContext<'_>) {
         let from = BootInstant::now();
         (self.act)(scene);
         let took = BootInstant::now().since(from);
         scene.log.note(self.name, took);
-        let (at, took) = (from.since(scene.start).as_secs_f64(), took.as_secs_f64());
+        let at = from.since(scene.start).as_secs_f64();
+        let took = took.as_secs_f64();
         println!("{at:7.1} s: {} ({took:.1} s)", self.name);
         let to = BootInstant::now();
         scene.log.intervals.push((self.name, from, to));
@@ -187,9 +189,8 @@ impl fmt::Debug for Fault<'_> {
 }
 
 /// The context passed to a fault's action: the seeded random generator and the fault log.
-#[doc(alias = "FaultContext")]
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct FaultContext<'a> {
     pub(super) rng: fastrand::Rng,
     pub(super) ttl: Duration,
     /// When fault injection began.
@@ -198,7 +199,7 @@ pub struct Scene<'a> {
     pub(super) log: FaultLog,
 }
 
-impl Scene<'_> {
+impl FaultContext<'_> {
     /// Returns the TTL of all claims.
     pub fn ttl(&self) -> Duration {
         self.ttl
@@ -223,8 +224,7 @@ impl Scene<'_> {
     ///
     /// `act` returns whether the server acknowledged the revocation. If it did not, the revocation
     /// is assumed to take effect at any time within the next TTL.
-    #[doc(alias = "revoke")]
-    pub fn take_away(&mut self, act: impl FnOnce() -> bool) {
+    pub fn revoke(&mut self, act: impl FnOnce() -> bool) {
         let since = BootInstant::now();
         let in_doubt_for = if act() { Duration::ZERO } else { self.ttl };
         self.log.revocations.push((since, BootInstant::now() + in_doubt_for));
@@ -241,8 +241,7 @@ impl Scene<'_> {
 
     /// Runs `act`, which returns whether it may have caused a split brain, in which two servers grant the
     /// same key. Use it only where the backend's capabilities allow that.
-    #[doc(alias = "split_brain")]
-    pub fn divide_the_store_if(&mut self, act: impl FnOnce(&mut Self) -> bool) {
+    pub fn split_brain(&mut self, act: impl FnOnce(&mut Self) -> bool) {
         let since = BootInstant::now();
         if act(self) {
             self.log.split_brains.push((since, BootInstant::now()));
@@ -335,6 +334,6 @@ fn stop_swallowing(proxy: &Proxy, toward: Toward) {
     // A client reconnects at once after the reset. Its new stream must not lose bytes too, which no TCP
     // connection does.
     proxy.hold(toward);
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     proxy.pass(toward);
 }

@@ -8,7 +8,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use conformance_tests::histories::{self, Fault, Storm};
+//! use conformance_tests::histories::{self, Fault, ChaosTest};
 //! use lockkit_core::Memory;
 //!
 //! fn child() {
@@ -18,12 +18,12 @@
 //!
 //! fn ten_thousand_grants_under_faults() {
 //!     let urls = vec!["memory:shared?ttl=3s".to_owned(); 4];
-//!     let chaos = Storm::new(urls, Duration::from_secs(3)).passes(10_000);
+//!     let chaos = ChaosTest::new(urls, Duration::from_secs(3)).passes(10_000);
 //!     chaos.faults([Fault::process_stopped(300..1_500)]).run().assert_sound();
 //! }
 //! ```
 //!
-//! [`Broken`] lists the violations that the checker detects, such as overlapping holders, a fencing
+//! [`Violation`] lists the violations that the checker detects, such as overlapping holders, a fencing
 //! token that does not increase, or a loss that is reported too late. A timeline of the first
 //! violation is saved as an SVG file.
 //!
@@ -40,11 +40,11 @@ mod routes;
 mod timeline;
 mod workload;
 
-pub use chaos::{Storm, Told};
+pub use chaos::{ChaosReport, ChaosTest};
 pub use child::child;
 pub(crate) use child::run_if_worker;
 pub(crate) use fault::LATENCY;
-pub use fault::{Fault, Scene};
+pub use fault::{Fault, FaultContext};
 #[doc(inline)]
-pub use lockkit_measure::history::{Broken, Hold, Outcome, Pass, Stall};
+pub use lockkit_measure::history::{Hold, LockCycle, Outcome, Stall, Violation};
 pub use routes::Routes;

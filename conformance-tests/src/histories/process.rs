@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
-use lockkit_measure::history::{OpenHolds, Pass, Stall};
+use lockkit_measure::history::{LockCycle, OpenHolds, Stall};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child::ChildConfig;
@@ -17,7 +17,7 @@ use super::child::ChildConfig;
 #[derive(Debug)]
 pub(super) enum Message {
     Ready,
-    Pass(Pass),
+    Pass(LockCycle),
     Stall(Stall),
     /// How many of the worker's requests were confirmed in batches, if its client forms any.
     Batched(u64),
@@ -28,7 +28,7 @@ pub(super) enum Message {
 }
 
 fn parse_message(index: usize, line: &str) -> Option<Message> {
-    let pass = || Pass::from_line(index, line).map(Message::Pass);
+    let pass = || LockCycle::from_line(index, line).map(Message::Pass);
     let stall = || Stall::from_line(index, line).map(Message::Stall);
     let status = || match line.rsplit(' ').next() {
         Some("ready") => Some(Message::Ready),
@@ -42,7 +42,7 @@ fn parse_message(index: usize, line: &str) -> Option<Message> {
 /// The records of all workers.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    pub(super) passes: Vec<Pass>,
+    pub(super) passes: Vec<LockCycle>,
     pub(super) stalls: Vec<Stall>,
     pub(super) batched: Option<u64>,
 }
@@ -107,10 +107,12 @@ impl Instance {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("failed to spawn a worker");
         let lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
-        let (index, killed) = (config.index, Arc::new(OnceLock::new()));
+        let index = config.index;
+        let killed = Arc::new(OnceLock::new());
         let killed_at = Arc::clone(&killed);
         std::thread::spawn(move || {
-            let (mut done, mut open_holds) = (false, OpenHolds::default());
+            let mut done = false;
+            let mut open_holds = OpenHolds::default();
             for line in lines.map_while(Result::ok) {
                 if open_holds.track(index, &line) {
                     continue;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
-use lockkit_measure::history::{Broken, Outcome, Pass};
+use lockkit_measure::history::{LockCycle, Outcome, Violation};
 use lockkit_measure::timeline::{Band, Bar, BarKind, Mark, MarkKind, Row, Timeline};
 
 /// The time shown before and after the violation.
@@ -15,8 +15,8 @@ pub(super) type FaultIntervals = [(&'static str, BootInstant, BootInstant)];
 
 /// Writes the timeline to a temporary file. Returns its path, or `None` if the write fails.
 pub(super) fn save(
-    violation: &Broken,
-    passes: &[Pass],
+    violation: &Violation,
+    passes: &[LockCycle],
     faults: &FaultIntervals,
 ) -> Option<PathBuf> {
     let path = std::env::temp_dir().join(format!("lockkit-history-{}.svg", std::process::id()));
@@ -25,34 +25,36 @@ pub(super) fn save(
 }
 
 /// Returns the interval from the acquire call to the end of the hold.
-fn span(pass: &Pass) -> (BootInstant, BootInstant) {
-    let believed = pass.hold().and_then(|hold| hold.believed);
-    (pass.asked, believed.map_or(pass.ended, |(_, until)| until.max(pass.ended)))
+fn span(pass: &LockCycle) -> (BootInstant, BootInstant) {
+    let believed = pass.hold().and_then(|hold| hold.held_interval);
+    (pass.requested_at, believed.map_or(pass.ended, |(_, until)| until.max(pass.ended)))
 }
 
-fn involved(violation: &Broken) -> Vec<&Pass> {
+fn involved(violation: &Violation) -> Vec<&LockCycle> {
     match violation {
-        Broken::Overlap(one, other) | Broken::Fence(one, other) => vec![one, other],
-        Broken::Vanished(pass)
-        | Broken::Untold(pass)
-        | Broken::Late(pass, _)
-        | Broken::Stuck(pass, _)
-        | Broken::Unexplained(pass) => vec![pass],
+        Violation::Overlap(one, other) | Violation::Fence(one, other) => vec![one, other],
+        Violation::Vanished(pass)
+        | Violation::Untold(pass)
+        | Violation::Late(pass, _)
+        | Violation::Stuck(pass, _)
+        | Violation::Unexplained(pass) => vec![pass],
     }
 }
 
-fn describe(violation: &Broken, passes: &[Pass], faults: &FaultIntervals) -> Timeline {
+fn describe(violation: &Violation, passes: &[LockCycle], faults: &FaultIntervals) -> Timeline {
     let involved = involved(violation);
-    let (key, spans) = (&involved[0].key, involved.iter().map(|pass| span(pass)));
+    let key = &involved[0].key;
+    let spans = involved.iter().map(|pass| span(pass));
     // Zoom in on the ends of the holds and the return of the last acquire. Otherwise a long wait or
     // hold would fill the image.
-    let from = involved.last().map_or(involved[0].asked, |last| last.ended);
+    let from = involved.last().map_or(involved[0].requested_at, |last| last.ended);
     let (first, last) = spans.fold((from, from), |(a, b), (_, until)| (a.min(until), b.max(until)));
-    let (first, last) = (first - MARGIN, last + MARGIN);
+    let first = first - MARGIN;
+    let last = last + MARGIN;
     let is_visible = |(from, until): (BootInstant, BootInstant)| from <= last && until >= first;
     let mut shown: Vec<_> =
         passes.iter().filter(|p| p.key == *key && is_visible(span(p))).collect();
-    shown.sort_by_key(|pass| pass.asked);
+    shown.sort_by_key(|pass| pass.requested_at);
     let faults = faults.iter().filter(|(_, from, to)| is_visible((*from, *to)));
     let faults = faults.map(|(name, from, to)| Band {
         label: (*name).to_owned(),
@@ -72,7 +74,7 @@ fn describe(violation: &Broken, passes: &[Pass], faults: &FaultIntervals) -> Tim
 }
 
 /// Describes one lock cycle, with times relative to `start`.
-fn row(pass: &Pass, start: BootInstant, is_involved: bool, violation: &Broken) -> Row {
+fn row(pass: &LockCycle, start: BootInstant, is_involved: bool, violation: &Violation) -> Row {
     let bar = |kind, from: BootInstant, until: BootInstant| Bar {
         kind,
         from: from.since(start),
@@ -83,13 +85,13 @@ fn row(pass: &Pass, start: BootInstant, is_involved: bool, violation: &Broken) -
         (at >= start).then(|| Mark { kind, at: at.since(start), tooltip: tooltip.to_owned() })
     };
     let mut row = Row { label: format!("process {}", pass.process), ..Row::default() };
-    row.bars.push(bar(BarKind::Waiting, pass.asked, pass.ended));
+    row.bars.push(bar(BarKind::Waiting, pass.requested_at, pass.ended));
     match &pass.outcome {
         Outcome::Refused(reason) => row.label += &format!(", {reason}"),
         Outcome::Granted(hold) => {
-            let overlaps = is_involved && matches!(violation, Broken::Overlap(..));
+            let overlaps = is_involved && matches!(violation, Violation::Overlap(..));
             let kind = if overlaps { BarKind::Overlap } else { BarKind::Held };
-            row.bars.extend(hold.believed.map(|(from, until)| bar(kind, from, until)));
+            row.bars.extend(hold.held_interval.map(|(from, until)| bar(kind, from, until)));
             row.marks.extend(mark(MarkKind::Deadline, hold.deadline, "deadline"));
             if let Some((at, reason)) = &hold.loss {
                 row.marks.extend(mark(MarkKind::Notified, *at, reason));
@@ -113,22 +115,22 @@ mod tests {
     #[test]
     fn draws_overlapping_holders_and_nearby_faults() {
         let at = |millis: u64| BootInstant::from_nanos(millis * 1_000_000);
-        let held = |process, from, until| Pass {
+        let held = |process, from, until| LockCycle {
             process,
             key: "a<b".to_owned(),
             mode: Mode::Exclusive,
-            asked: at(from),
+            requested_at: at(from),
             ended: at(from),
             limit: Duration::from_secs(5),
             outcome: Outcome::Granted(Hold {
                 fence: Some(7),
-                believed: Some((at(from), at(until))),
+                held_interval: Some((at(from), at(until))),
                 deadline: at(until),
                 loss: None,
             }),
         };
         let passes = [held(0, 10_000, 12_000), held(1, 11_900, 12_100), held(2, 90_000, 91_000)];
-        let violation = Broken::Overlap(passes[0].clone(), passes[1].clone());
+        let violation = Violation::Overlap(passes[0].clone(), passes[1].clone());
         let faults = [("server killed", at(11_000), at(11_800)), ("later", at(80_000), at(81_000))];
         let timeline = describe(&violation, &passes, &faults);
         let bars = timeline.rows.iter().flat_map(|row| &row.bars);

@@ -4,24 +4,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_measure::{Round, Tally, Workload};
+use lockkit_measure::{Round, TaskLatencies, Workload};
 use tokio::sync::Mutex;
 
 /// A benchmark baseline: the minimum requests that any lock on a given store must send.
-#[doc(alias = "Baseline")]
 #[async_trait]
-pub trait Floor: Send + Sync {
+pub trait Baseline: Send + Sync {
     /// Creates the baseline client for one task.
     ///
     /// # Cancel safety
     /// Need not be cancel-safe: the benchmark always runs it to completion.
-    async fn open(&self) -> Box<dyn Bare>;
+    async fn open(&self) -> Box<dyn BaselineClient>;
 }
 
 /// One task's baseline client. It only acquires and releases, without renewal or events.
-#[doc(alias = "BaselineClient")]
 #[async_trait]
-pub trait Bare: Send {
+pub trait BaselineClient: Send {
     /// Tries to acquire `key`. Returns `false` if it is busy.
     ///
     /// # Cancel safety
@@ -40,10 +38,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A task's client, reused across rounds as lockkit reuses its connections. Reconnecting would
 /// distort the result: PostgreSQL, for example, starts a process per connection.
-pub(super) type TaskClient = Arc<Mutex<Box<dyn Bare>>>;
+pub(super) type TaskClient = Arc<Mutex<Box<dyn BaselineClient>>>;
 
 /// Creates one client per task of `workload`.
-pub(super) async fn open(workload: Workload, baseline: &Arc<dyn Floor>) -> Vec<TaskClient> {
+pub(super) async fn open(workload: Workload, baseline: &Arc<dyn Baseline>) -> Vec<TaskClient> {
     let mut all = Vec::new();
     for _ in 0..workload.tasks() {
         all.push(Arc::new(Mutex::new(baseline.open().await)));
@@ -58,9 +56,11 @@ pub(super) async fn on_baseline(
     time: Duration,
 ) -> Round {
     let work = |task: usize, deadline| {
-        let (client, key) = (Arc::clone(&clients[task]), workload.key(task));
+        let client = Arc::clone(&clients[task]);
+        let key = workload.key(task);
         async move {
-            let (mut tally, mut client) = (Tally::new()?, client.lock().await);
+            let mut tally = TaskLatencies::new()?;
+            let mut client = client.lock().await;
             // Runs at least once, because an empty round would report a cost of zero.
             loop {
                 let start = Instant::now();

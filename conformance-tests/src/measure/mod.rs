@@ -8,8 +8,8 @@ mod report;
 mod rounds;
 mod usage;
 
-pub use baseline::{Bare, Floor};
+pub use baseline::{Baseline, BaselineClient};
 pub use lockkit_measure::{Round, Workload};
-pub use report::{Line, table};
+pub use report::{ReportRow, table};
 pub use rounds::{ROUNDS, compare};
 pub use usage::Usage;

@@ -9,10 +9,9 @@ use lockkit_measure::{Median, Round, Workload};
 /// A report row: the results of the backend and the baseline for one workload.
 ///
 /// A cycle is one acquire and its release. The `floor` fields describe the baseline.
-#[doc(alias = "ReportRow")]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Line {
+pub struct ReportRow {
     /// The workload.
     pub workload: Workload,
     /// The baseline's median throughput, in cycles per second.
@@ -31,7 +30,7 @@ pub struct Line {
     pub lock: Histogram<u64>,
 }
 
-impl Line {
+impl ReportRow {
     pub(crate) fn new(workload: Workload, baseline: &[Round], lock: &[Round]) -> Self {
         let ratios =
             baseline.iter().zip(lock).map(|(baseline, lock)| lock.rate() / baseline.rate());
@@ -78,7 +77,7 @@ fn merged_cycles(rounds: &[Round]) -> Histogram<u64> {
 }
 
 /// Formats `lines` as a plain-text table.
-pub fn table(title: &str, lines: &[Line]) -> String {
+pub fn table(title: &str, lines: &[ReportRow]) -> String {
     let mut text = format!("{title}\n");
     let _ = writeln!(
         text,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::DistributedLock;
-use lockkit_measure::{Faults, Round, Witnesses, Workload};
+use lockkit_measure::{ExclusionCheckers, Round, Violations, Workload};
 
-use super::baseline::{Floor, on_baseline, open};
-use super::report::Line;
+use super::baseline::{Baseline, on_baseline, open};
+use super::report::ReportRow;
 
 /// The recommended number of rounds.
 pub const ROUNDS: usize = 15;
@@ -24,13 +24,14 @@ pub const ROUNDS: usize = 15;
 /// Not cancel-safe: the baseline may leave keys locked.
 pub async fn compare(
     workload: Workload,
-    baseline: &Arc<dyn Floor>,
+    baseline: &Arc<dyn Baseline>,
     lock: &Arc<dyn DistributedLock>,
     rounds: usize,
     time: Duration,
-) -> Line {
+) -> ReportRow {
     // Warm up connections and caches before measuring.
-    let (clients, lock) = (open(workload, baseline).await, std::slice::from_ref(lock));
+    let clients = open(workload, baseline).await;
+    let lock = std::slice::from_ref(lock);
     on_baseline(workload, &clients, time / 4).await;
     on_lock(workload, lock, time / 4).await;
     let (mut baseline_rounds, mut lock_rounds): (Vec<Round>, Vec<Round>) = Default::default();
@@ -43,12 +44,12 @@ pub async fn compare(
             baseline_rounds.push(on_baseline(workload, &clients, time).await);
         }
     }
-    Line::new(workload, &baseline_rounds, &lock_rounds)
+    ReportRow::new(workload, &baseline_rounds, &lock_rounds)
 }
 
 async fn on_lock(workload: Workload, lock: &[Arc<dyn DistributedLock>], time: Duration) -> Round {
-    let round = workload.on_lock(lock, time, &mut Witnesses::default()).await;
+    let round = workload.on_lock(lock, time, &mut ExclusionCheckers::default()).await;
     let round = round.expect("backend round failed");
-    assert_eq!(round.faults, Faults::default(), "safety violation during the benchmark");
+    assert_eq!(round.faults, Violations::default(), "safety violation during the benchmark");
     round
 }

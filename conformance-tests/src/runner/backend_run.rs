@@ -9,13 +9,13 @@ use lockkit_core::support::Mutex;
 
 use crate::cases::case::Case;
 use crate::fixture::namespace;
-use crate::fixture::subject::{Midway, Subject};
+use crate::fixture::subject::{MidRunFault, Subject};
 use crate::runner::claim_survival;
 use crate::runner::runs_table;
 use crate::runner::scheduler::{BackendLimit, Reservation};
 use crate::runner::selection::Selection;
 use crate::runner::{describe, full_name};
-use crate::servers::{self, Fault, Started};
+use crate::servers::{self, ServerError, Started};
 use crate::util::runtime;
 
 /// One backend's servers and results.
@@ -64,7 +64,7 @@ impl BackendRun {
         let started_url = started.as_ref().map(|started| started.url().to_owned());
         let url_template = external.or(started_url).unwrap_or_else(|| subject.url().to_owned());
         let description = runtime().block_on(describe(subject, &url_template));
-        let description = description.map_err(|error| Fault::new(error.to_string()))?;
+        let description = description.map_err(|error| ServerError::new(error.to_string()))?;
         Ok(Self {
             started,
             capabilities: Some(description.capabilities),
@@ -110,14 +110,14 @@ impl BackendRun {
 
     /// Blocks until `case` may start. The mid-run fault waits until the result is dropped.
     pub(crate) fn reserve(&self, case: &Case) -> impl Sized {
-        let permit = self.limit.wait(self.subject.at_a_time(), case.is_heavy());
+        let permit = self.limit.wait(self.subject.concurrency(), case.is_heavy());
         let no_fault = self.fault_gate.read().unwrap_or_else(PoisonError::into_inner);
         (permit, no_fault, Reservation::wait(case.is_heavy()))
     }
 
     /// Injects the mid-run fault while no case uses the servers. Returns `false`, and does nothing,
     /// if the suite did not start them.
-    pub(crate) fn inject(&self, midway: Midway) -> Result<bool, Failed> {
+    pub(crate) fn inject(&self, midway: MidRunFault) -> Result<bool, Failed> {
         let Some(started) = &self.started else { return Ok(false) };
         let _exclusive = self.fault_gate.write().unwrap_or_else(PoisonError::into_inner);
         let _reservation = Reservation::wait(false);

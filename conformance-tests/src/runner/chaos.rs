@@ -13,7 +13,7 @@ use lockkit_core::{Capabilities, Consistency, LeaseKind, LockExt, Request};
 use crate::fixture::namespace::{self, Namespace};
 use crate::fixture::network;
 use crate::fixture::subject::Subject;
-use crate::histories::{Fault, LATENCY, Routes, Storm, Told};
+use crate::histories::{ChaosReport, ChaosTest, Fault, LATENCY, Routes};
 use crate::runner::describe;
 use crate::servers::{self, Started};
 use crate::util::{parse_url, runtime};
@@ -119,7 +119,7 @@ impl ChaosArgs {
     /// Runs the test and returns the number of violations.
     fn run(&self, subject: &'static dyn Subject) -> servers::Result<usize> {
         if let Err(why) = subject.processes() {
-            return Err(servers::Fault::new(format!(
+            return Err(servers::ServerError::new(format!(
                 "a chaos test needs several processes: {why}"
             )));
         }
@@ -129,7 +129,8 @@ impl ChaosArgs {
             external.or_else(|| started.as_ref().map(|started| started.url().to_owned()));
         let template = template.unwrap_or_else(|| subject.url().to_owned());
         let description = runtime().block_on(describe(subject, &template));
-        let description = description.map_err(|error| servers::Fault::new(error.to_string()))?;
+        let description =
+            description.map_err(|error| servers::ServerError::new(error.to_string()))?;
         let capabilities = description.capabilities;
         let namespace = Namespace::fresh(&template);
         let mut params = self.params.clone();
@@ -152,7 +153,10 @@ impl ChaosArgs {
             let stuck_keys = self.stuck_keys(subject, &url, summary.keys.clone()).await?;
             Ok::<_, lockkit_core::Error>([stuck_keys, self.leftovers(subject, &url).await].concat())
         });
-        Ok(report(&summary, &leftovers.map_err(|error| servers::Fault::new(error.to_string()))?))
+        Ok(report(
+            &summary,
+            &leftovers.map_err(|error| servers::ServerError::new(error.to_string()))?,
+        ))
     }
 
     /// Returns one line for each key that cannot be acquired after all processes have exited.
@@ -162,7 +166,8 @@ impl ChaosArgs {
         url: &ConnectUrl,
         mut keys: BTreeSet<String>,
     ) -> lockkit_core::Result<Vec<String>> {
-        let (lock, start) = (subject.connect(url).await?, Instant::now());
+        let lock = subject.connect(url).await?;
+        let start = Instant::now();
         while !keys.is_empty() && start.elapsed() < 4 * self.ttl + subject.granularity() {
             for key in keys.clone() {
                 // Retry after errors too: unexpired permits reject an exclusive request.
@@ -197,7 +202,7 @@ impl ChaosArgs {
         capabilities: &Capabilities,
         started: Option<&Started>,
         routes: Option<&Routes>,
-    ) -> servers::Result<Told> {
+    ) -> servers::Result<ChaosReport> {
         let url = urls.first().map(|url| parse_url(url));
         let server_faults = started.zip(url).map(|(started, url)| subject.faults(started, &url));
         let server_faults = server_faults.unwrap_or_default();
@@ -214,14 +219,14 @@ impl ChaosArgs {
         {
             let known = names.join("`, `");
             let text = format!("no fault name contains `{word}`; available faults: `{known}`");
-            return Err(servers::Fault::new(text));
+            return Err(servers::ServerError::new(text));
         }
         let is_selected = |fault: &Fault<'_>| {
             !self.calm
                 && (self.faults.is_empty()
                     || self.faults.iter().any(|word| fault.name().contains(word)))
         };
-        let mut chaos_test = Storm::new(urls, self.ttl)
+        let mut chaos_test = ChaosTest::new(urls, self.ttl)
             .on(subject.name())
             .lasting(self.duration)
             .passes(self.passes);
@@ -245,7 +250,7 @@ impl ChaosArgs {
     }
 }
 
-fn report(summary: &Told, leftovers: &[String]) -> usize {
+fn report(summary: &ChaosReport, leftovers: &[String]) -> usize {
     for violation in &summary.broken {
         println!("VIOLATION: {violation}");
     }

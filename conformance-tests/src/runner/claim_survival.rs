@@ -31,7 +31,8 @@ pub(crate) async fn check(
 ) -> Result<(), Failed> {
     let namespace = Namespace::fresh(template);
     let url = parse_url(namespace.url());
-    let (holder, rival) = (subject.connect(&url).await?, subject.connect(&url).await?);
+    let holder = subject.connect(&url).await?;
+    let rival = subject.connect(&url).await?;
     let guard = holder.acquire(Request::new(KEY).timeout(WAIT_LIMIT)).await?;
     let has_record = subject.has_watermarks();
     if has_record {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, lock_thread_tasks, watchdog_entries};
+use lockkit_core::testing::{Fault, background_tasks, watchdog_entries};
 use lockkit_core::{Memory, blocking};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -53,7 +53,8 @@ impl ResourceCounts {
     }
 
     fn now() -> Self {
-        let (tasks, entries) = (background_tasks(), watchdog_entries());
+        let tasks = running_tasks();
+        let entries = watchdog_entries();
         Self { tasks, entries, files: open_files().len() }
     }
 
@@ -65,7 +66,7 @@ impl ResourceCounts {
         let Tracked { mut keys, clients, faulty } = test.tracked(std::mem::take);
         for faulty in &faulty {
             faulty.all(&Fault::None);
-            faulty.let_go();
+            faulty.unblock();
         }
         for client in &clients {
             assert!(close(client).await, "a client's cleanup did not finish");
@@ -77,7 +78,8 @@ impl ResourceCounts {
         assert_keys_are_free(test, &mut keys).await;
         let leftovers = test.subject().leftovers(&parse_url(test.url())).await;
         assert!(leftovers.is_empty(), "left in the store:\n{}", leftovers.join("\n"));
-        let (limit, start) = (stretched(CLEANUP_LIMIT), Instant::now());
+        let limit = stretched(CLEANUP_LIMIT);
+        let start = Instant::now();
         while let Some(leak) = self.leak() {
             assert!(unstalled(start.elapsed()) < limit, "expected within {limit:?}: {leak}");
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -86,7 +88,7 @@ impl ResourceCounts {
 
     /// Describes a count that has not returned to its value in `self`.
     fn leak(&self) -> Option<String> {
-        if background_tasks() > self.tasks {
+        if running_tasks() > self.tasks {
             return Some(format!("background tasks return to {self:?}"));
         }
         if watchdog_entries() > self.entries {
@@ -99,9 +101,9 @@ impl ResourceCounts {
 }
 
 /// In simulated time, the background tasks and the timers are tasks of the case's runtime.
-fn background_tasks() -> usize {
+fn running_tasks() -> usize {
     let simulated = is_simulated().then(|| Handle::current().metrics().num_alive_tasks());
-    lock_thread_tasks() + simulated.unwrap_or(0)
+    background_tasks() + simulated.unwrap_or(0)
 }
 
 /// Returns the open files of this process, or nothing if `/proc` is unavailable.

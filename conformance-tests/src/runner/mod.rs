@@ -24,7 +24,7 @@ use crate::fixture::child;
 use crate::fixture::context::Test;
 use crate::fixture::namespace::Namespace;
 use crate::fixture::simulated::{self, Simulated};
-use crate::fixture::subject::{Midway, Subject};
+use crate::fixture::subject::{MidRunFault, Subject};
 use crate::fixture::timing::{self, stretched};
 use crate::runner::backend_run::BackendRun;
 use crate::runner::leaks::ResourceCounts;
@@ -118,7 +118,7 @@ fn run_suite(all: &[&'static dyn Subject], plan: Plan<'_>, filter: Filter<'_>) -
     let Some(backends) = start_all(&subjects, |subject| selection.needs_servers(subject)) else {
         return ExitCode::from(101);
     };
-    let concurrency: usize = subjects.iter().map(|subject| subject.at_a_time()).sum();
+    let concurrency: usize = subjects.iter().map(|subject| subject.concurrency()).sum();
     let threads = args.test_threads.unwrap_or(concurrency.max(1));
     let run = Arguments { test_threads: Some(threads), ..args.clone() };
     let conclusion = libtest_mimic::run(&run, trials(&backends, &selection));
@@ -147,7 +147,7 @@ fn run_suite(all: &[&'static dyn Subject], plan: Plan<'_>, filter: Filter<'_>) -
 /// starve of CPU time.
 fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arguments) -> bool {
     let mut chaos_tests = Vec::new();
-    for subject in subjects.iter().filter(|subject| subject.has_storm()) {
+    for subject in subjects.iter().filter(|subject| subject.has_chaos_test()) {
         let planned = plan.chaos.contains(&subject.name());
         chaos_tests.push(chaos::trial(*subject, planned, args.include_ignored));
         // A subject without a URL template starts servers, in front of which proxies can be placed.
@@ -220,7 +220,8 @@ fn trials(backends: &[Arc<BackendRun>], selection: &Selection<'_>) -> Vec<Trial>
 /// `scripts/test/summary.awk` accepts only the first two reasons for a skip.
 fn trial(backend: &Arc<BackendRun>, case: &Case, plan: Plan<'_>, show_output: bool) -> Trial {
     let planned = plan.includes(backend.subject, case);
-    let (backend, case) = (Arc::clone(backend), case.clone());
+    let backend = Arc::clone(backend);
+    let case = case.clone();
     Trial::ignorable_test(full_name(backend.subject, &case), move || {
         let skipped = match backend.unmet(&case) {
             Some(unmet) => Some(format!("not applicable: {unmet}")),
@@ -238,12 +239,12 @@ fn trial(backend: &Arc<BackendRun>, case: &Case, plan: Plan<'_>, show_output: bo
     })
 }
 
-fn mid_run_name(subject: &dyn Subject, midway: Midway) -> String {
+fn mid_run_name(subject: &dyn Subject, midway: MidRunFault) -> String {
     format!("{}::between::{}", subject.name(), midway.name)
 }
 
 /// Returns the test that injects a backend's mid-run fault.
-fn mid_run_trial(backend: &Arc<BackendRun>, midway: Midway) -> Trial {
+fn mid_run_trial(backend: &Arc<BackendRun>, midway: MidRunFault) -> Trial {
     let backend = Arc::clone(backend);
     let name = mid_run_name(backend.subject, midway);
     Trial::ignorable_test(name, move || {

@@ -64,7 +64,8 @@ impl State {
 /// kernel runs such a thread at once, even if dozens of others wait for a CPU.
 fn slowdown() -> f64 {
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    let (start, end) = (Instant::now(), cpu_time() + SAMPLE);
+    let start = Instant::now();
+    let end = cpu_time() + SAMPLE;
     while cpu_time() < end {}
     start.elapsed().div_duration_f64(SAMPLE)
 }

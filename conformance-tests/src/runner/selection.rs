@@ -3,7 +3,7 @@
 use libtest_mimic::{Arguments, Trial};
 
 use crate::cases::case::Case;
-use crate::fixture::subject::{Midway, Subject};
+use crate::fixture::subject::{MidRunFault, Subject};
 use crate::runner::plan::Plan;
 use crate::runner::{full_name, mid_run_name};
 
@@ -34,7 +34,7 @@ impl Selection<'_> {
     }
 
     /// The fault belongs to each run whose filter accepts some of the backend's cases.
-    pub(crate) fn mid_run_fault(&self, subject: &dyn Subject) -> Option<Midway> {
+    pub(crate) fn mid_run_fault(&self, subject: &dyn Subject) -> Option<MidRunFault> {
         let midway = subject.midway()?;
         let has_cases = self.cases.iter().any(|case| (self.filter)(subject, case));
         (has_cases && self.accepts_name(mid_run_name(subject, midway))).then_some(midway)

@@ -65,7 +65,8 @@ impl Verdict {
 /// Explains a failure in which no client acquired a key before its holder's deadline.
 fn explain_panic(lapses: &[Lapse], stalled: impl Fn(&Lapse) -> Duration) -> (Verdict, String) {
     let measure = |lapse: &Lapse| {
-        let (stalled, length) = (stalled(lapse), lapse.end.since(lapse.start));
+        let stalled = stalled(lapse);
+        let length = lapse.end.since(lapse.start);
         let share = stalled.as_secs_f64() / length.as_secs_f64().max(f64::EPSILON);
         (share, format!("{} after {length:.1?}, with {stalled:.0?} of stalls; ", lapse.what))
     };

@@ -3,7 +3,7 @@
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 
-use super::{Fault, Program, Result};
+use super::{Program, Result, ServerError};
 
 const ID: Program = Program { name: "id", package: "coreutils" };
 
@@ -25,7 +25,10 @@ impl Account {
         server.find()?;
         let id = |flag| -> Result<u32> {
             let output = ID.run(&[flag, user])?;
-            output.trim().parse().map_err(|_| Fault::new(format!("`id {flag} {user}`: {output}")))
+            output
+                .trim()
+                .parse()
+                .map_err(|_| ServerError::new(format!("`id {flag} {user}`: {output}")))
         };
         Ok(Some(Self { user, ids: (id("-u")?, id("-g")?) }))
     }

@@ -49,10 +49,8 @@ impl Certificates {
         std::fs::write(certificates.file("openssl.cnf"), CONFIGURATION)?;
         certificates.issue("authority", &["-x509", "-days", "2", "-extensions", "authority"])?;
         for role in ["server", "client"] {
-            let (authority, key) = (
-                certificates.path_string("authority.pem"),
-                certificates.path_string("authority.key"),
-            );
+            let key = certificates.path_string("authority.key");
+            let authority = certificates.path_string("authority.pem");
             let signing_args =
                 ["-x509", "-days", "2", "-extensions", role, "-CA", &authority, "-CAkey", &key];
             certificates.issue(role, &signing_args)?;
@@ -88,8 +86,8 @@ impl Certificates {
 
     fn issue(&self, role: &str, signing_args: &[&str]) -> Result<()> {
         let configuration = self.path_string("openssl.cnf");
-        let (key, certificate) =
-            (self.path_string(&format!("{role}.key")), self.path_string(&format!("{role}.pem")));
+        let key = self.path_string(&format!("{role}.key"));
+        let certificate = self.path_string(&format!("{role}.pem"));
         let subject = format!("/CN=lockkit test {role}");
         let request = [
             "req",

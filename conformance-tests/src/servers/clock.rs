@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Fault, Launch, Result};
+use super::{Launch, Result, ServerError};
 
 /// The wall clock of one server. Its monotonic clock is unaffected.
 ///
@@ -16,7 +16,7 @@ pub struct WallClock(PathBuf);
 impl WallClock {
     /// Makes `launch` use a fake clock, initially with no offset.
     pub(super) fn attach(launch: Launch) -> Result<(Launch, Self)> {
-        let clock = Self::new(launch.lasting().join("clock"))?;
+        let clock = Self::new(launch.persistent_dir().join("clock"))?;
         let variables = clock.variables().map(|(name, value)| {
             let mut variable = OsString::from(name);
             variable.push("=");
@@ -80,6 +80,6 @@ pub(crate) fn faketime() -> Result<PathBuf> {
     let folders = std::fs::read_dir(Path::new("/usr/lib"))?.flatten();
     let mut candidates = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
     let missing =
-        || Fault::new("libfaketime is missing; on Debian it is in the package `faketime`");
+        || ServerError::new("libfaketime is missing; on Debian it is in the package `faketime`");
     candidates.find(|path| path.is_file()).ok_or_else(missing)
 }

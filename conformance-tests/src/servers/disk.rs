@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 
-use super::{Fault, Program, Result, spawner};
+use super::{Program, Result, ServerError, spawner};
 
 const UNSHARE: Program = Program { name: "unshare", package: "util-linux" };
 
@@ -41,7 +41,8 @@ impl SmallDisk {
         } else {
             // Mounting needs root in a user namespace. Switch back to the original user afterwards.
             command.args(["--user", "--map-root-user", "--mount"]);
-            let (user, group) = (rustix::process::getuid(), rustix::process::getgid());
+            let user = rustix::process::getuid();
+            let group = rustix::process::getgid();
             restore_user = format!("unshare --user --map-user={user} --map-group={group}");
         }
         let script = format!("{mount} && exec {restore_user} \"$@\"");
@@ -53,13 +54,14 @@ impl SmallDisk {
         let output = spawner::spawn(command)?.wait_with_output()?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if !output.status.success() {
-            return Err(Fault::new(format!(
+            return Err(ServerError::new(format!(
                 "the test failed on a small disk: {}\n{text}",
                 output.status
             )));
         }
         let ran = text.contains("1 passed");
-        ran.then_some(None).ok_or_else(|| Fault::new(format!("there is no test `{name}`:\n{text}")))
+        ran.then_some(None)
+            .ok_or_else(|| ServerError::new(format!("there is no test `{name}`:\n{text}")))
     }
 
     /// Uses up all free space.

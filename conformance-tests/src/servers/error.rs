@@ -5,14 +5,13 @@ use std::fmt;
 /// An error from starting or controlling a test server.
 ///
 /// `Debug` prints the message unescaped, so that `unwrap` shows multi-line server output readably.
-#[doc(alias = "ServerError")]
 #[derive(Clone, PartialEq, Eq)]
-pub struct Fault(String);
+pub struct ServerError(String);
 
 /// The result of an operation on a test server.
-pub type Result<T> = std::result::Result<T, Fault>;
+pub type Result<T> = std::result::Result<T, ServerError>;
 
-impl Fault {
+impl ServerError {
     /// Creates an error with the given message.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
@@ -30,27 +29,27 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Debug for Fault {
+impl fmt::Debug for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for ServerError {}
 
-impl From<std::io::Error> for Fault {
+impl From<std::io::Error> for ServerError {
     fn from(error: std::io::Error) -> Self {
         Self(error.to_string())
     }
 }
 
-impl From<rustix::io::Errno> for Fault {
+impl From<rustix::io::Errno> for ServerError {
     fn from(error: rustix::io::Errno) -> Self {
         Self(error.to_string())
     }

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Fault, Result};
+use super::{Result, ServerError};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'a> {
@@ -46,5 +46,5 @@ fn parse(text: &str) -> Result<Response> {
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some(Response { status, body: body.to_owned() })
     });
-    parts.ok_or_else(|| Fault::new(format!("invalid HTTP response: {text:?}")))
+    parts.ok_or_else(|| ServerError::new(format!("invalid HTTP response: {text:?}")))
 }

@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use tempfile::TempDir;
 
 use super::account::Account;
-use super::{Fault, Program, Result, spawner, template};
+use super::{Program, Result, ServerError, spawner, template};
 use crate::util::scratch;
 
 /// A server command with its own temporary directory.
@@ -38,7 +38,8 @@ impl Launch {
         let directory = scratch::directory("server")?;
         std::fs::create_dir(directory.path().join("data"))?;
         let (args, variables, preloaded, files, sockets) = Default::default();
-        let (template, account) = (None, None);
+        let template = None;
+        let account = None;
         Ok(Self {
             program,
             args,
@@ -112,7 +113,7 @@ impl Launch {
     /// Runs the server under `account`, if given, and makes it the owner of the data directory.
     pub(super) fn account(mut self, account: Option<Account>) -> Result<Self> {
         if let Some(account) = &account {
-            Account::allow_traversal(self.lasting())?;
+            Account::allow_traversal(self.persistent_dir())?;
             account.take_ownership(&self.data())?;
         }
         self.account = account;
@@ -125,8 +126,7 @@ impl Launch {
     }
 
     /// The persistent directory, for files that must survive when the data is cleared.
-    #[doc(alias = "persistent_dir")]
-    pub fn lasting(&self) -> &Path {
+    pub fn persistent_dir(&self) -> &Path {
         self.directory.path()
     }
 
@@ -142,7 +142,7 @@ impl Launch {
         if status.success() {
             return Ok(());
         }
-        Err(Fault::new(format!("`{}`: {status}\n{}", self.name(), self.output(0))))
+        Err(ServerError::new(format!("`{}`: {status}\n{}", self.name(), self.output(0))))
     }
 
     /// Starts the program with its output appended to a file.
@@ -171,7 +171,8 @@ impl Launch {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
-        let failed = |e| Fault::from(e).during(&format!("cannot start `{}`", self.program.name));
+        let failed =
+            |e| ServerError::from(e).during(&format!("cannot start `{}`", self.program.name));
         spawner::spawn(command).map_err(failed)
     }
 

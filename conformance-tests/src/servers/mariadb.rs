@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::account::Account;
 use super::certificates::Certificates;
 use super::template::template;
-use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports, until};
+use super::{Launch, Process, Program, Result, ServerError, WallClock, on_free_port, ports, until};
 
 struct Programs {
     server: Program,
@@ -127,8 +127,10 @@ impl MariaDbBuilder {
         let template = original.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch =
             Launch::new(PROGRAMS.server)?.data_from(template.clone()).account(account.clone())?;
-        let certificates =
-            self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
+        let certificates = self
+            .tls
+            .then(|| Certificates::make(launch.persistent_dir()).map(Arc::new))
+            .transpose()?;
         let data = launch.data();
         let socket = data.join("admin.sock");
         launch = launch
@@ -180,7 +182,7 @@ fn data_template(account: Option<&Account>) -> Result<PathBuf> {
         let options = ["--no-defaults".to_owned(), data, tmpdir_option(&launch.data())];
         let launch = if PROGRAMS.is_mysql {
             // Keep the script outside the data directory, which MySQL requires to be empty.
-            let init_file = launch.lasting().join("init.sql");
+            let init_file = launch.persistent_dir().join("init.sql");
             std::fs::write(&init_file, MYSQL_INIT_SQL)?;
             let init_file = format!("--init-file={}", init_file.display());
             launch.args(options).args(["--initialize-insecure".to_owned(), init_file])
@@ -264,7 +266,7 @@ impl MariaDb {
     pub fn certificates(&self) -> Result<&Certificates> {
         self.certificates
             .as_deref()
-            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `tls()`"))
     }
 
     /// The server's fake wall clock.
@@ -274,7 +276,7 @@ impl MariaDb {
     pub fn clock(&self) -> Result<&WallClock> {
         self.clock
             .as_ref()
-            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `own_clock()`"))
     }
 
     /// Starts an asynchronous replica with default settings.
@@ -311,7 +313,8 @@ impl MariaDb {
     pub fn wait_until_replicated(&self, replica: &Self) -> Result<()> {
         let last = self.sql("SHOW BINARY LOGS")?.pop().unwrap_or_default();
         let mut fields = last.split('\t');
-        let (file, size) = (fields.next().unwrap_or(""), fields.next().unwrap_or("0"));
+        let file = fields.next().unwrap_or("");
+        let size = fields.next().unwrap_or("0");
         let query = format!("SELECT MASTER_POS_WAIT('{file}', {size}, 1) >= 0");
         until("the replica catches up", REPLICATION_TIMEOUT, || Ok(replica.sql(&query)? == ["1"]))
     }
@@ -358,7 +361,9 @@ impl MariaDb {
     pub fn status(&self, name: &str) -> Result<u64> {
         let rows = self.sql(&format!("SHOW GLOBAL STATUS LIKE '{name}'"))?;
         let number = rows.first().and_then(|line| line.split('\t').nth(1)?.parse().ok());
-        number.ok_or_else(|| Fault::new(format!("there is no numeric status variable `{name}`")))
+        number.ok_or_else(|| {
+            ServerError::new(format!("there is no numeric status variable `{name}`"))
+        })
     }
 
     /// Runs statements as the superuser on a new connection. Returns one tab-separated line per

@@ -37,7 +37,7 @@ pub use crate::util::scratch::keep_data_on_disk;
 pub use certificates::Certificates;
 pub use clock::WallClock;
 pub use disk::SmallDisk;
-pub use error::{Fault, Result};
+pub use error::{Result, ServerError};
 pub use etcd::{Etcd, EtcdBuilder, EtcdCluster, EtcdClusterBuilder, EtcdKey, EtcdLease};
 pub use kubernetes::{
     KubeApi, KubeNamespace, KubeResponse, KubeUser, Kubernetes, KubernetesBuilder,
@@ -50,7 +50,7 @@ pub use postgres::{Postgres, PostgresBuilder};
 pub use process::{Data, Process};
 pub use program::Program;
 #[doc(inline)]
-pub use proxy::{Action, Cut, Framing, Hits, Proxy, Rule, Stale, Toward};
+pub use proxy::{Action, Disconnect, Framing, Hits, Proxy, Rule, Stale, Toward};
 pub use redis::{
     Cluster, ClusterBuilder, Nodes, Redis, RedisBuilder, Reply, Resp, Sentinels, SentinelsBuilder,
     SlotMove,

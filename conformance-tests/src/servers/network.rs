@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Cut, Fault, Framing, Proxy, Result, Toward, on_free_port, ports};
+use super::{Disconnect, Framing, Proxy, Result, ServerError, Toward, on_free_port, ports};
 
 /// An endpoint on which a member accepts peer connections.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,8 @@ pub(super) struct Network {
 impl Network {
     /// Starts the network. `members` lists the peer endpoints of each member.
     pub(super) fn start(members: &[Vec<PeerEndpoint>]) -> Result<Self> {
-        let (mut socks_servers, mut links) = (Vec::new(), Vec::new());
+        let mut socks_servers = Vec::new();
+        let mut links = Vec::new();
         for from in 0..members.len() {
             let mut routes = RoutingTable::new();
             for (to, endpoints) in members.iter().enumerate().filter(|(to, _)| *to != from) {
@@ -72,7 +73,7 @@ impl Network {
     /// Silently drops all traffic between `member` and its peers.
     pub(super) fn cut_off(&self, member: usize) {
         for proxy in self.proxies_of(member) {
-            proxy.swallow(Toward::Both);
+            proxy.blackhole(Toward::Both);
         }
     }
 
@@ -82,7 +83,7 @@ impl Network {
             // Restore first. Otherwise a connection opened between the two calls could lose bytes
             // and stay open.
             proxy.pass(Toward::Both);
-            proxy.cut(Cut::Reset);
+            proxy.disconnect(Disconnect::Reset);
         }
     }
 
@@ -95,9 +96,11 @@ impl Network {
 
 impl SocksServer {
     fn open(routes: RoutingTable) -> Result<Self> {
-        let (routes, closed) = (Arc::new(routes), Arc::new(AtomicBool::new(false)));
+        let routes = Arc::new(routes);
+        let closed = Arc::new(AtomicBool::new(false));
         let listener = on_free_port(|port| Ok(TcpListener::bind(ports::loopback(port))?))?;
-        let (address, stop) = (listener.local_addr()?, Arc::clone(&closed));
+        let address = listener.local_addr()?;
+        let stop = Arc::clone(&closed);
         std::thread::Builder::new().name("socks-listener".to_owned()).spawn(move || {
             for client in listener.incoming() {
                 if stop.load(Ordering::Relaxed) {
@@ -106,7 +109,9 @@ impl SocksServer {
                 let routes = Arc::clone(&routes);
                 // An error, such as a malformed request, only closes this connection.
                 let handler = move || {
-                    client.map_err(Fault::from).and_then(|stream| serve_client(stream, &routes))
+                    client
+                        .map_err(ServerError::from)
+                        .and_then(|stream| serve_client(stream, &routes))
                 };
                 let _ = std::thread::Builder::new().name("socks-relay".to_owned()).spawn(handler);
             }
@@ -142,7 +147,7 @@ fn serve_client(mut client: TcpStream, routes: &RoutingTable) -> Result<()> {
     };
     let route = advertised.and_then(|advertised| routes.get(&advertised));
     let (endpoint, proxy) =
-        route.ok_or_else(|| Fault::new(format!("no route for SOCKS request {request:?}")))?;
+        route.ok_or_else(|| ServerError::new(format!("no route for SOCKS request {request:?}")))?;
     // The proxy accepts even if the peer is not listening yet, so probe the peer first. ZooKeeper
     // retries a refused connection, but treats one that is accepted and then closed as a failure of
     // the elected leader.
@@ -154,7 +159,8 @@ fn serve_client(mut client: TcpStream, routes: &RoutingTable) -> Result<()> {
     client.set_nodelay(true)?;
     link.set_nodelay(true)?;
     client.write_all(&reply(SUCCEEDED))?;
-    let (from, to) = (client.try_clone()?, link.try_clone()?);
+    let from = client.try_clone()?;
+    let to = link.try_clone()?;
     std::thread::Builder::new().name("socks-relay".to_owned()).spawn(move || relay(from, to))?;
     relay(link, client);
     Ok(())

@@ -1,6 +1,6 @@
 //! Operates on cluster members in parallel, because none becomes ready without a quorum.
 
-use super::{Data, Fault, Process, Result};
+use super::{Data, Process, Result, ServerError};
 
 /// Runs `action` on all members in parallel, and returns the results in member order.
 ///
@@ -14,7 +14,7 @@ pub(super) fn in_parallel<I: Send, T: Send>(
         let action = &action;
         let spawn = |member| scope.spawn(move || action(member));
         let threads: Vec<_> = members.into_iter().map(spawn).collect();
-        let panicked = |_| Err(Fault::new("a thread that starts a server has panicked"));
+        let panicked = |_| Err(ServerError::new("a thread that starts a server has panicked"));
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked)).collect()
     });
     outcomes.into_iter().collect()

@@ -6,7 +6,7 @@ use std::ops::Range;
 use lockkit_core::support::Mutex;
 use rustix::net::{Shutdown, shutdown};
 
-use super::{Fault, Result};
+use super::{Result, ServerError};
 
 /// Below the ephemeral port range. Otherwise an outgoing connection could take the port of a server
 /// that a test has killed and will restart.
@@ -66,7 +66,7 @@ pub(super) fn loopback(port: u16) -> SocketAddr {
 /// # Errors
 /// If no port is free.
 pub fn free_port() -> Result<u16> {
-    ALLOCATOR.lock().allocate().ok_or_else(|| Fault::new("no free loopback port"))
+    ALLOCATOR.lock().allocate().ok_or_else(|| ServerError::new("no free loopback port"))
 }
 
 fn is_free(port: u16) -> bool {

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::account::Account;
 use super::certificates::Certificates;
 use super::template::template;
-use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports, until};
+use super::{Launch, Process, Program, Result, ServerError, WallClock, on_free_port, ports, until};
 
 const SERVER: Program = Program { name: "postgres", package: "postgresql" };
 const INSTALL: Program = Program { name: "initdb", package: "postgresql" };
@@ -108,9 +108,11 @@ impl PostgresBuilder {
         let account = Account::if_root(USER, SERVER)?;
         let template = backup.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch = Launch::new(SERVER)?.data_from(template).account(account.clone())?;
-        let certificates =
-            self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
-        let hba_file = launch.lasting().join("pg_hba.conf");
+        let certificates = self
+            .tls
+            .then(|| Certificates::make(launch.persistent_dir()).map(Arc::new))
+            .transpose()?;
+        let hba_file = launch.persistent_dir().join("pg_hba.conf");
         std::fs::write(&hba_file, self.hba_rules())?;
         let mut settings = vec![
             ("port".to_owned(), port.to_string()),
@@ -172,7 +174,8 @@ fn unlink_shared_memory(data: &Path) -> Result<()> {
     let text = std::fs::read_to_string(data.join("postmaster.pid"))?;
     // The seventh line holds the segment's key and ID.
     let id = text.lines().nth(6).and_then(|line| line.split_whitespace().nth(1));
-    let id = id.ok_or_else(|| Fault::new("`postmaster.pid` names no shared memory segment"))?;
+    let id =
+        id.ok_or_else(|| ServerError::new("`postmaster.pid` names no shared memory segment"))?;
     REMOVE_IPC.run(&["--shmem-id", id]).map(drop)
 }
 
@@ -271,7 +274,7 @@ impl Postgres {
     pub fn certificates(&self) -> Result<&Certificates> {
         self.certificates
             .as_deref()
-            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `tls()`"))
     }
 
     /// The server's fake wall clock.
@@ -281,7 +284,7 @@ impl Postgres {
     pub fn clock(&self) -> Result<&WallClock> {
         self.clock
             .as_ref()
-            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `own_clock()`"))
     }
 
     /// Starts an asynchronous streaming standby with default settings.
@@ -320,7 +323,7 @@ impl Postgres {
     pub fn promote(&self) -> Result<()> {
         self.reconfigure("synchronous_standby_names", "")?;
         let promoted = self.sql("SELECT pg_promote()")? == ["t"];
-        promoted.then_some(()).ok_or_else(|| Fault::new("the promotion timed out"))
+        promoted.then_some(()).ok_or_else(|| ServerError::new("the promotion timed out"))
     }
 
     /// Changes a parameter that was not set at start, and waits until new sessions use it. Write
@@ -379,7 +382,7 @@ impl Postgres {
              AND query NOT LIKE '%pg_stat_statements%'"
         ))?;
         let count = count.first().and_then(|line| line.parse().ok());
-        count.ok_or_else(|| Fault::new("the statement count is not a number"))
+        count.ok_or_else(|| ServerError::new("the statement count is not a number"))
     }
 
     /// Runs statements as the superuser on a new Unix socket connection. Returns one tab-separated

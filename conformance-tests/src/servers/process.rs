@@ -7,7 +7,7 @@ use std::time::Duration;
 use lockkit_core::support::Mutex;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
-use super::{Fault, Launch, Result, children, until};
+use super::{Launch, Result, ServerError, children, until};
 
 /// Guards only against a hang. A dozen JVMs can be starting on two cores at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
@@ -83,7 +83,7 @@ impl Process {
         // Hold the mutex until the signal is sent: once the child is reaped, its PID can be reused.
         let mut child = self.child.lock();
         if child.try_wait()?.is_some() {
-            return Err(Fault::new(format!(
+            return Err(ServerError::new(format!(
                 "cannot signal `{}`: it has exited",
                 self.launch.name()
             )));
@@ -96,22 +96,24 @@ impl Process {
     ///
     /// # Errors
     /// If the process has exited.
-    #[doc(alias = "pause")]
-    pub fn stop(&self) -> Result<()> {
+    pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         let child = self.child.lock();
         let target = WaitId::Pid(Pid::from_child(&child));
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let status = waitid(target, options)?;
         if !status.is_some_and(|status| status.stopped()) {
-            return Err(Fault::new(format!("`{}` exited while being paused", self.launch.name())));
+            return Err(ServerError::new(format!(
+                "`{}` exited while being paused",
+                self.launch.name()
+            )));
         }
         let children = children::of(Pid::from_child(&child));
         children::send(&children, Signal::STOP);
         children::wait_until_stopped(&children)
     }
 
-    /// Resumes the server with SIGCONT after [`stop`](Self::stop).
+    /// Resumes the server with SIGCONT after [`pause`](Self::pause).
     ///
     /// # Errors
     /// If the process has exited.
@@ -163,7 +165,7 @@ impl Process {
             status = self.child.lock().try_wait()?;
             Ok(status.is_some())
         })?;
-        status.ok_or_else(|| Fault::new("the process exited without a status"))
+        status.ok_or_else(|| ServerError::new("the process exited without a status"))
     }
 
     /// Restarts an exited server with the same arguments, port and directory, and waits until it is
@@ -176,7 +178,7 @@ impl Process {
         {
             let mut child = self.child.lock();
             if child.try_wait()?.is_none() {
-                return Err(Fault::new(format!(
+                return Err(ServerError::new(format!(
                     "cannot start `{}`: it is still running",
                     self.launch.name()
                 )));
@@ -205,7 +207,7 @@ impl Process {
             // Check for an exit first, so that the probe cannot succeed against another server on
             // the port.
             if let Some(status) = self.child.lock().try_wait()? {
-                return Err(Fault::new(format!("the process exited ({status})")));
+                return Err(ServerError::new(format!("the process exited ({status})")));
             }
             probe_error = (self.ready)().err();
             Ok(probe_error.is_none())
@@ -216,7 +218,7 @@ impl Process {
                 .unwrap_or_default();
             let log = self.launch.output(from);
             let log = log.trim_end();
-            Fault::new(format!(
+            ServerError::new(format!(
                 "`{}`: {error}{probe_error}\nserver output:\n{log}",
                 self.launch.name()
             ))

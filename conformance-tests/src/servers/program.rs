@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Fault, Result};
+use super::{Result, ServerError};
 
 /// A program, and the Debian package that provides it.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ impl Program {
             .chain(["/usr/sbin", "/usr/local/sbin", "/sbin"].map(PathBuf::from));
         let mut candidates = directories.map(|directory| directory.join(self.name));
         candidates.find(|candidate| is_executable(candidate)).ok_or_else(|| {
-            Fault::new(format!(
+            ServerError::new(format!(
                 "`{}` is missing; on Debian it is in the package `{}`",
                 self.name, self.package
             ))
@@ -51,7 +51,7 @@ impl Program {
         }
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
-        Err(Fault::new(format!("`{}`: {}\n{text}", self.name, output.status)))
+        Err(ServerError::new(format!("`{}`: {}\n{text}", self.name, output.status)))
     }
 }
 

@@ -39,6 +39,7 @@ pub(super) fn template(
 /// Copies the contents of `from` into `to`, preserving ownership and permissions. Much of a new
 /// data directory is zeros, which a sparse copy need not allocate.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
-    let (from, to) = (from.join("."), to.to_string_lossy());
+    let from = from.join(".");
+    let to = to.to_string_lossy();
     COPY.run(&["--archive", "--sparse=always", &from.to_string_lossy(), &to]).map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Fault, Result};
+use super::{Result, ServerError};
 use crate::util::polling;
 
 /// Calls `probe` until it succeeds, and returns its value.
@@ -35,7 +35,7 @@ pub fn until(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<bool
     // An error of `probe` ends the wait, so it is wrapped in `Ok`.
     eventually(what, limit, || match probe() {
         Ok(true) => Ok(Ok(())),
-        Ok(false) => Err(Fault::new("the condition is false")),
+        Ok(false) => Err(ServerError::new("the condition is false")),
         Err(error) => Ok(Err(error.during(what))),
     })?
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::util::stall::stood_still;
+use crate::util::stall::stall_time;
 
 /// The environment variable that makes a run a timing run.
 const TIMING_VARIABLE: &str = "LOCKKIT_TIMING";
@@ -24,9 +24,9 @@ pub(crate) fn with_grace(limit: Duration) -> Duration {
 ///
 /// The bound applies only if the environment variable `LOCKKIT_TIMING` is set. Other runs allow
 /// five more seconds, so they detect a hang but do not depend on the speed of the machine. Time in
-/// which this process was [stalled](stood_still) never counts.
+/// which this process was [stalled](stall_time) never counts.
 ///
 /// Do not use this for a safety property, such as a lower bound or the order of two events.
 pub fn is_on_time(took: Duration, limit: Duration) -> bool {
-    took <= with_grace(limit) + stood_still(took)
+    took <= with_grace(limit) + stall_time(took)
 }

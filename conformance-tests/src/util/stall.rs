@@ -39,7 +39,8 @@ fn log() -> MutexGuard<'static, StallLog> {
             let shared = LOG.wait();
             loop {
                 std::thread::sleep(STEP);
-                let (mut log, now) = (shared.lock(), Instant::now());
+                let mut log = shared.lock();
+                let now = Instant::now();
                 let due = std::mem::replace(&mut log.due, now + STEP);
                 if now.saturating_duration_since(due) > TOLERANCE {
                     log.stalls.push((due, now));
@@ -61,8 +62,7 @@ pub(crate) fn watch() {
 ///
 /// Add the result to a time limit to allow for pauses of the machine. Monitoring starts with the
 /// first call or the first server, and earlier stalls are not counted.
-#[doc(alias = "stall_time")]
-pub fn stood_still(time: Duration) -> Duration {
+pub fn stall_time(time: Duration) -> Duration {
     let now = Instant::now();
     now.checked_sub(time).map_or(Duration::ZERO, |since| log().between(since, now))
 }
@@ -70,7 +70,7 @@ pub fn stood_still(time: Duration) -> Duration {
 /// Returns how long this process was stalled between two instants in the past.
 pub(crate) fn between(from: BootInstant, to: BootInstant) -> Duration {
     let now = BootInstant::now();
-    stood_still(now.since(from)).saturating_sub(stood_still(now.since(to)))
+    stall_time(now.since(from)).saturating_sub(stall_time(now.since(to)))
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ const DISCONNECT_AFTER: Duration = Duration::from_millis(4);
 /// Runs the customers concurrently. Each order is sent to both instances at the same time.
 pub(crate) async fn order(instances: [SocketAddr; 2], options: &Options) -> Result<()> {
     let browser: Browser = Client::builder(TokioExecutor::new()).build_http();
-    let (orders, customers) = (options.orders, options.customers);
+    let orders = options.orders;
+    let customers = options.customers;
     let tasks = (0..customers).map(|customer| {
         let browser = browser.clone();
         tokio::spawn(async move {

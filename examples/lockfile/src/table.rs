@@ -102,7 +102,8 @@ pub(crate) async fn update<T>(
     }
     // Dropping `flock` unlocks it. There is no `await` below, so the update cannot be cancelled.
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(map_io_error)?;
-    let (boot, now) = (boot.trim(), BootInstant::now());
+    let boot = boot.trim();
+    let now = BootInstant::now();
     let mut table = match fs::read_to_string(file) {
         Ok(text) => Table::read(&text, boot, now)
             .ok_or_else(|| Error::configuration("the file is not a valid lock table"))?,

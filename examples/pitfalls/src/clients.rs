@@ -15,7 +15,8 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) async fn new(url: &str) -> Result<Self> {
-        let (one, two) = (connect(url).await?, connect(url).await?);
+        let one = connect(url).await?;
+        let two = connect(url).await?;
         let ttl = one.core().capabilities().smallest_ttl.max(Duration::from_secs(1));
         Ok(Self { one, two, ttl })
     }

@@ -18,7 +18,6 @@ use crate::types::{Error, Result, Stage};
 /// # Cancel safety
 /// If dropped after the first poll, the operation continues in the background so that the key is
 /// released. [`close`](crate::LockExt::close) waits for it.
-#[doc(alias = "baseline")]
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
 pub struct Bare {
@@ -38,7 +37,8 @@ impl Bare {
             runtime?;
             commands.await
         });
-        let (cleanups, op_timeout) = (core.cleanups().clone(), core.op_timeout());
+        let cleanups = core.cleanups().clone();
+        let op_timeout = core.op_timeout();
         Self { request: Some(request), started: false, cleanups, op_timeout }
     }
 
@@ -79,7 +79,8 @@ impl Drop for Bare {
             && let Some(runtime) = background::running()
         {
             // No backend's baseline needs more than four requests.
-            let (pending, timeout) = (self.cleanups.begin(), self.op_timeout * 4);
+            let pending = self.cleanups.begin();
+            let timeout = self.op_timeout * 4;
             runtime.spawn(async move {
                 // The caller is gone, so an error cannot be reported.
                 let _ = request.finish(timeout).await;

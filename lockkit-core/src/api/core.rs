@@ -27,7 +27,7 @@ use crate::machine::admission::Priority;
 use crate::machine::timing;
 use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
-    BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Reading, Request, Result,
+    BootInstant, Capabilities, Clock, ClockSample, Error, EventKind, Fencing, Key, Request, Result,
     Ticket, encoding,
 };
 use crate::util::{Mutex, Opaque, redact};
@@ -56,7 +56,7 @@ pub(super) struct Inner {
     pub(super) offset_check: OffsetCheck,
     pub(super) slow: SlowStore,
     batched: BatchCounter,
-    pub(super) store_clock: Mutex<Option<Reading>>,
+    pub(super) store_clock: Mutex<Option<ClockSample>>,
     is_read_only: AtomicBool,
     pub(super) failover_safety: FailoverSafety,
     pub(super) connect_timeout: OnceLock<Duration>,

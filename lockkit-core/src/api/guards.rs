@@ -157,11 +157,14 @@ mod tests {
     #[tokio::test]
     async fn watching_for_losses_is_linear_in_the_keys() {
         const KEYS: usize = 100;
-        let (lock, polls) = (Memory::new(), Arc::new(AtomicUsize::new(0)));
-        let (mut guards, mut losses) = (Guards::default(), Losses::default());
+        let lock = Memory::new();
+        let polls = Arc::new(AtomicUsize::new(0));
+        let mut guards = Guards::default();
+        let mut losses = Losses::default();
         for key in 0..KEYS {
             let request = Request::new(key.to_string()).ttl(Duration::from_secs(3600));
-            let (guard, polls) = (lock.acquire(request).await.unwrap(), Arc::clone(&polls));
+            let guard = lock.acquire(request).await.unwrap();
+            let polls = Arc::clone(&polls);
             let counted = poll_fn(move |_| {
                 polls.fetch_add(1, Ordering::Relaxed);
                 Poll::Pending

@@ -162,7 +162,6 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     ///
     /// Call and poll it on the runtime that uses the lock, because responses arrive on that
     /// runtime.
-    #[doc(alias = "baseline")]
     fn bare(&self, key: Key) -> Bare {
         let core = self.core();
         let claim = Claim::new(key, Mode::Exclusive, core.settings().ttl);
@@ -262,7 +261,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         if matches_no_key(prefix) {
             return Ok(Vec::new());
         }
-        let (mut names, mut from) = (Vec::new(), None::<Cursor>);
+        let mut names = Vec::new();
+        let mut from = None::<Cursor>;
         loop {
             let page = adapter.call((prefix.to_owned(), from), |admin, (prefix, from), timeout| {
                 admin.list_watermarks(prefix, from.as_ref(), timeout)

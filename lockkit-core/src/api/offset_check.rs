@@ -72,7 +72,8 @@ impl Core {
             && self.parent().is_none()
             && let Some(runtime) = background::running()
         {
-            let (core, pending) = (self.clone(), self.cleanups().begin());
+            let core = self.clone();
+            let pending = self.cleanups().begin();
             runtime.spawn(async move {
                 core.check_fence_offset().await;
                 drop(pending);

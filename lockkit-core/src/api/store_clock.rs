@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::Core;
 use crate::machine::timing;
-use crate::types::{Check, Finding, LeaseKind, Reading, Status};
+use crate::types::{Check, ClockSample, Finding, LeaseKind, Status};
 use crate::util::rounded;
 
 impl Core {
     /// Keeps a sample of the store's clock, which a response has provided at no cost.
     #[doc(hidden)]
-    pub fn record_store_clock(&self, reading: Option<Reading>) {
+    pub fn record_store_clock(&self, reading: Option<ClockSample>) {
         if reading.is_some() {
             *self.0.store_clock.lock() = reading;
         }
@@ -29,7 +29,7 @@ impl Core {
     /// Compares the clocks of named servers, each of which may come to decide when a lock expires.
     /// Returns `None` if there is nothing to compare, or if locks do not expire by a clock.
     #[doc(hidden)]
-    pub fn compare_clocks(&self, clocks: &[(String, Reading)]) -> Option<Finding> {
+    pub fn compare_clocks(&self, clocks: &[(String, ClockSample)]) -> Option<Finding> {
         if clocks.len() < 2 || self.capabilities().lease != LeaseKind::Expires {
             return None;
         }
@@ -52,8 +52,8 @@ impl Core {
 }
 
 /// By how much the first clock is certainly ahead of the second.
-fn min_lead(first: &Reading, second: &Reading) -> Duration {
-    let signed = |reading: &Reading| match reading.difference() {
+fn min_lead(first: &ClockSample, second: &ClockSample) -> Duration {
+    let signed = |reading: &ClockSample| match reading.difference() {
         (offset, true) => -offset.as_secs_f64(),
         (offset, false) => offset.as_secs_f64(),
     };
@@ -75,7 +75,7 @@ mod tests {
         let here = SystemTime::now();
         let clock = |&(offset, within): &(u64, u64)| {
             let there = here - Duration::from_secs(60) + Duration::from_millis(offset);
-            (String::new(), Reading { there, here, within: Duration::from_millis(within) })
+            (String::new(), ClockSample { there, here, within: Duration::from_millis(within) })
         };
         let clocks: Vec<_> = clocks.iter().map(clock).collect();
         let finding = Core::new(capabilities, Settings::default()).compare_clocks(&clocks);

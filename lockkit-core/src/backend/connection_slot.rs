@@ -134,7 +134,8 @@ mod tests {
 
     #[tokio::test]
     async fn requests_share_an_attempt_that_outlives_the_first() {
-        let (slot, (finish, opened)) = (Slot::default(), oneshot::channel());
+        let slot = Slot::default();
+        let (finish, opened) = oneshot::channel();
         tokio::select! {
             biased;
             _ = slot.connect(None, async { opened.await.unwrap() }) => panic!("finished early"),
@@ -159,7 +160,8 @@ mod tests {
     #[tokio::test]
     async fn an_attempt_on_a_runtime_that_has_shut_down_is_replaced() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let (slot, handle) = (Slot::default(), runtime.handle().clone());
+        let slot = Slot::default();
+        let handle = runtime.handle().clone();
         runtime.shutdown_background();
         assert_eq!(slot.connect(Some(&handle), pending()).await, None);
         assert!(slot.was_interrupted());

@@ -204,8 +204,7 @@ pub struct Lease {
     pub ttl: Duration,
     /// The lease validity: the longest time after `sent` that the holder may consider the lock
     /// held. It can shorten `ttl`, but not extend it.
-    #[doc(alias = "validity")]
-    pub believed: Duration,
+    pub validity: Duration,
     /// The session, lease or connection that this claim shares with others, if any.
     pub shared: Option<SharedLease>,
     /// For the result of [`intersect`](Self::intersect), the length of the part that allows the shortest
@@ -216,15 +215,14 @@ pub struct Lease {
 impl Lease {
     /// Creates a lease that is not shared with other claims.
     pub fn new(sent: BootInstant, ttl: Duration) -> Self {
-        Self { sent, ttl, believed: ttl, shared: None, shortest_part: None }
+        Self { sent, ttl, validity: ttl, shared: None, shortest_part: None }
     }
 
     /// Limits the lease validity to `time`. Use this if the store may have started counting `ttl`
     /// before `sent`.
-    #[doc(alias = "with_validity")]
     #[must_use]
-    pub fn believed_for(mut self, time: Duration) -> Self {
-        self.believed = time;
+    pub fn with_validity(mut self, time: Duration) -> Self {
+        self.validity = time;
         self
     }
 
@@ -248,7 +246,7 @@ impl Lease {
             (Some(a), Some(b)) => Some(SharedLease::first_to_end([&a, &b])),
             (a, b) => a.or(b),
         };
-        Self { sent, ttl, believed, shared, shortest_part: Some(shortest) }
+        Self { sent, ttl, validity: believed, shared, shortest_part: Some(shortest) }
     }
 
     /// Returns the latest time until which a holder may consider the lock held, which allows for clock
@@ -258,10 +256,10 @@ impl Lease {
     }
 
     pub(crate) fn times(&self) -> LeaseTimes {
-        LeaseTimes { sent: self.sent, ttl: self.ttl, validity: self.believed }
+        LeaseTimes { sent: self.sent, ttl: self.ttl, validity: self.validity }
     }
 
     pub(crate) fn length(&self) -> LeaseLength {
-        self.shortest_part.unwrap_or(LeaseLength { ttl: self.ttl, validity: self.believed })
+        self.shortest_part.unwrap_or(LeaseLength { ttl: self.ttl, validity: self.validity })
     }
 }

@@ -3,7 +3,6 @@
 use tokio::sync::watch;
 
 /// A notifier that wakes waiters. A backend keeps one per key or per predecessor in a queue.
-#[doc(alias = "notifier")]
 #[derive(Debug)]
 pub struct Bell(watch::Sender<()>);
 
@@ -14,7 +13,6 @@ impl Bell {
     }
 
     /// Notifies all current subscribers.
-    #[doc(alias = "notify")]
     pub fn ring(&self) {
         // Without subscribers, this fails and costs nothing.
         let _ = self.0.send(());
@@ -22,7 +20,6 @@ impl Bell {
 
     /// Subscribes to future notifications. Call it *before* sending an attempt, so that a
     /// notification between the attempt and the wait is not missed.
-    #[doc(alias = "subscribe")]
     pub fn listen(&self) -> Wake {
         Wake { receiver: Some(self.0.subscribe()), ..Wake::never() }
     }
@@ -42,7 +39,6 @@ impl Default for Bell {
 /// A notification receiver, created by [`Bell::listen`].
 ///
 /// Notifications are only hints. They can be spurious or lost, so waiters also poll.
-#[doc(alias = "notification")]
 #[derive(Debug)]
 pub struct Wake {
     receiver: Option<watch::Receiver<()>>,

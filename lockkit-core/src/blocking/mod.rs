@@ -183,7 +183,8 @@ impl Lock {
     /// # Errors
     /// Same as [`DistributedLock::list`].
     pub fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let (prefix, from) = (prefix.to_owned(), from.cloned());
+        let prefix = prefix.to_owned();
+        let from = from.cloned();
         self.wait(move |lock| async move { lock.list(&prefix, from.as_ref()).await })?
     }
 

@@ -52,7 +52,8 @@ impl Lock {
         schedule: &Schedule,
         job: impl FnOnce(&Guard, SystemTime) -> Result<T, E>,
     ) -> Result<Occurrence<T>, E> {
-        let (request, schedule) = (request.into(), schedule.clone());
+        let request = request.into();
+        let schedule = schedule.clone();
         let occurrence = self.wait(move |lock| async move {
             JobRun::begin_occurrence(&*lock, request, &schedule).await
         })??;

@@ -109,7 +109,7 @@ impl Client {
         let until = self.outdated_credentials_until.load(Ordering::Relaxed);
         match error {
             Error::Permission(failure) if BootInstant::now().as_nanos() < until => {
-                Error::Unavailable(failure).about(
+                Error::Unavailable(failure).context(
                     "the current credentials could not be fetched, and the previous ones failed",
                 )
             }
@@ -153,7 +153,8 @@ impl Client {
     }
 
     pub(super) fn record_unavailable(&self) {
-        let (mut outage, now) = (self.outage.lock(), self.scheduler.now());
+        let mut outage = self.outage.lock();
+        let now = self.scheduler.now();
         if let Some((_, last)) = &mut *outage {
             *last = now;
             return;

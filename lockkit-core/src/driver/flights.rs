@@ -55,7 +55,8 @@ impl Flights {
         let entry = entries.entry(key.clone()).or_default();
         entry.members += 1;
         entry.next_id += 1;
-        let (id, group) = (entry.next_id, Arc::clone(&entry.group));
+        let id = entry.next_id;
+        let group = Arc::clone(&entry.group);
         let filled = group.filled.subscribe();
         let earlier_failures = group.failures.load(Ordering::Acquire);
         FlightMember {
@@ -80,7 +81,8 @@ impl FlightMember {
     pub(crate) async fn take_turn(&mut self, scheduler: &Scheduler) -> bool {
         loop {
             let expires = {
-                let (mut turn, now) = (self.group.turn.lock(), scheduler.now());
+                let mut turn = self.group.turn.lock();
+                let now = scheduler.now();
                 // Checked under the mutex, because a fill is announced before its turn ends.
                 if self.filled.borrow_and_update().has_changed() {
                     return false;
@@ -148,8 +150,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_fill_takes_precedence_over_a_turn_and_the_group_ends_with_its_members() {
-        let (flights, key, scheduler) =
-            (Flights::default(), Key::new("k").unwrap(), Scheduler::default());
+        let flights = Flights::default();
+        let key = Key::new("k").unwrap();
+        let scheduler = Scheduler::default();
         let [mut first, mut second] = [(); 2].map(|()| flights.join(&key, Duration::MAX));
         assert!(first.take_turn(&scheduler).await);
         first.announce_filled();

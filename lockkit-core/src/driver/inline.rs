@@ -40,7 +40,8 @@ impl LiveClaim {
     pub(super) fn resume_inline(&self) -> Option<PendingRequest> {
         let mut state = self.state.lock();
         state.handoff_at?;
-        let (request, waker) = (state.parked.take(), state.caller.take());
+        let request = state.parked.take();
+        let waker = state.caller.take();
         drop(state);
         drop(waker);
         request

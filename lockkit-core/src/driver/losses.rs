@@ -55,7 +55,8 @@ impl Losses {
         state: HoldState,
         lost: impl Future<Output = Lost> + Send + 'static,
     ) {
-        let (index, woken) = (self.claims.len(), Arc::clone(&self.woken));
+        let index = self.claims.len();
+        let woken = Arc::clone(&self.woken);
         let waker = Waker::from(Arc::new(ClaimWaker { index, woken }));
         waker.wake_by_ref();
         self.claims.push(Watched { state, lost: Box::pin(lost), waker });

@@ -169,7 +169,8 @@ impl LiveClaim {
         if background::running().is_none() {
             return false;
         }
-        let (status, request_at) = (state.machine.status(), state.machine.next_request_at());
+        let status = state.machine.status();
+        let request_at = state.machine.next_request_at();
         if delays_close(status) {
             state.cleanup.get_or_insert_with(|| self.client.cleanups.begin());
         }

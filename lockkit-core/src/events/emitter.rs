@@ -79,12 +79,14 @@ impl Emitter {
 
     /// Emits the event that `make` returns. Does not call `make` if nothing has subscribed.
     pub(crate) fn emit(&self, make: impl FnOnce() -> (Option<Subject>, EventKind)) {
-        let (streams, first) = (self.streams.get(), self.subscriptions.get());
+        let streams = self.streams.get();
+        let first = self.subscriptions.get();
         if streams.is_none() && first.is_none() {
             return;
         }
         let (claim, kind) = make();
-        let (event, caller) = (Event::new(self.backend, claim, kind), self.caller_span());
+        let event = Event::new(self.backend, claim, kind);
+        let caller = self.caller_span();
         for node in std::iter::successors(first, |node| node.next.get()) {
             node.subscription.send(&event, caller.as_ref());
         }

@@ -27,7 +27,8 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use lockkit::{LockExt, Memory, all};
 ///
-/// let (orders, stock) = (Memory::new(), Memory::new());
+/// let orders = Memory::new();
+/// let stock = Memory::new();
 /// stock.core().set_name("stock"); // both are `memory` otherwise
 /// # use lockkit::DistributedLock;
 /// let both = all([orders.acquire("order:lock:1001"), stock.acquire("item:lock:7")]).await?;

@@ -288,7 +288,8 @@ pub trait LockExt: DistributedLock {
     /// use std::time::Duration;
     /// use lockkit::{Error, JobOutcome, LockExt, Memory};
     ///
-    /// let (lock, day) = (Memory::new(), Duration::from_secs(24 * 3600));
+    /// let lock = Memory::new();
+    /// let day = Duration::from_secs(24 * 3600);
     /// let report = || lock.once_per("nightly:lock:report", day, |_guard| async { Ok::<_, Error>(7) });
     /// assert_eq!(report().await?, JobOutcome::Ran(7));
     /// assert!(matches!(report().await?, JobOutcome::AlreadyDone { .. }));
@@ -412,7 +413,8 @@ pub trait LockExt: DistributedLock {
     /// use std::sync::OnceLock;
     /// use lockkit::{Error, LockExt, Memory};
     ///
-    /// let (lock, cache) = (Memory::new(), OnceLock::new());
+    /// let lock = Memory::new();
+    /// let cache = OnceLock::new();
     /// let lookup = || async { Ok::<_, Error>(cache.get().copied()) };
     /// let fill = |_guard| async { Ok(*cache.get_or_init(|| 42)) };
     /// assert_eq!(lock.single_flight("price:lock:7", lookup, fill).await?, 42);

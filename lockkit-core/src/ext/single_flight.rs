@@ -111,7 +111,8 @@ impl Flight {
     /// Must precede the first lookup, so that a fill during that lookup is noticed.
     pub(crate) fn join(core: &Core, mut request: Request, options: FillOptions) -> Result<Self> {
         core.begin_call(&mut request);
-        let (key, settings) = (exclusive_key(&request, "single_flight")?, core.settings());
+        let key = exclusive_key(&request, "single_flight")?;
+        let settings = core.settings();
         let timeout = match (request.wait, settings.wait) {
             (Some(Wait::Within(timeout)), _) => Some(timeout),
             // Long enough for the lock of a crashed filler to expire.
@@ -134,7 +135,8 @@ impl Flight {
     /// Waits until it is time for another lookup or for the fill.
     pub(crate) async fn wait<L: DistributedLock + ?Sized>(&mut self, lock: &L) -> Result<Next> {
         self.check_other_fills()?;
-        let (result, core) = (self.wait_for_lock(lock).await, lock.core());
+        let result = self.wait_for_lock(lock).await;
+        let core = lock.core();
         let is_unavailable = match result {
             Ok(Some(guard)) => return self.check_other_fills().map(|()| Next::Fill(guard)),
             Ok(None) => core.client().is_in_outage(),

@@ -126,7 +126,8 @@ impl Machine {
 
     /// Passes the result of the acquire to the caller, if there is one.
     pub(crate) fn collect(&mut self, now: BootInstant) -> Option<Result<Acquired>> {
-        let (after_waiting, waited) = (self.history.has_waited, self.history.elapsed(now));
+        let after_waiting = self.history.has_waited;
+        let waited = self.history.elapsed(now);
         if let Phase::Granted { grant, collect_by } = self.phase {
             if now < collect_by {
                 self.hold(now, grant);
@@ -425,7 +426,8 @@ impl Machine {
     pub(super) fn cancel(&mut self, now: BootInstant) {
         if self.can_collect() || self.is_undecided() {
             self.report = Some(Report::GaveUp { was_dropped: true });
-            let (after_waiting, waited) = (self.history.has_waited, self.history.elapsed(now));
+            let after_waiting = self.history.has_waited;
+            let waited = self.history.elapsed(now);
             self.emit(EventKind::AcquireCancelled { after_waiting, waited });
             self.withdraw(now, None);
         }

@@ -97,7 +97,7 @@ impl Store {
         }
         if let Some(other) = entry.incompatible_mode(claim.mode) {
             self.remove_if_empty(&claim.key);
-            return Err(Error::other_family(&claim.key, other, claim.mode));
+            return Err(Error::incompatible_modes(&claim.key, other, claim.mode));
         }
         if entry.can_grant(claim.token, claim.mode) {
             entry.waiters.retain(|w| w.token != claim.token);
@@ -244,7 +244,7 @@ impl Entry {
 
     fn incompatible_mode(&self, mode: Mode) -> Option<Mode> {
         let modes = self.held.iter().map(|h| h.mode).chain(self.waiters.iter().map(|w| w.mode));
-        modes.into_iter().find(|other| !other.same_family(mode))
+        modes.into_iter().find(|other| !other.is_compatible(mode))
     }
 
     /// Whether the claim is compatible with the holders and the earlier waiters.
@@ -279,7 +279,8 @@ impl Entry {
         }
         let notifier = Bell::new();
         let wake = notifier.listen();
-        let (token, mode) = (claim.token, claim.mode);
+        let token = claim.token;
+        let mode = claim.mode;
         self.waiters.push_back(Waiter { token, mode, expires, queued, notifier });
         wake
     }

@@ -72,8 +72,9 @@ impl TestLock {
     #[must_use]
     pub fn another_client(&self) -> Self {
         let SharedStore { store, clock, unavailable, .. } = &*self.client.store;
-        let (store, clock, unavailable) =
-            (Arc::clone(store), clock.clone(), Arc::clone(unavailable));
+        let store = Arc::clone(store);
+        let clock = clock.clone();
+        let unavailable = Arc::clone(unavailable);
         let store = Arc::new(SharedStore { store, clock, unavailable, disconnected: false.into() });
         let client = Memory::from_store(store, false, self.core().settings().clone());
         Self::register(client, Arc::clone(&self.clients))

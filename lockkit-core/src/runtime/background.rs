@@ -37,8 +37,7 @@ thread_local! {
 }
 
 /// Returns whether the caller is on the thread of the background runtime. Makes no system call.
-#[doc(alias = "on_background_runtime")]
-pub fn on_lock_thread() -> bool {
+pub fn on_background_runtime() -> bool {
     // `try_with` fails only while a thread exits, which the background thread never does.
     IS_BACKGROUND_THREAD.try_with(Cell::get).unwrap_or(false)
 }
@@ -51,11 +50,10 @@ pub fn on_lock_thread() -> bool {
 ///
 /// # Cancel safety
 /// Cancel-safe if `future` is.
-#[doc(alias = "until_handed_off")]
-pub async fn until_taken_over<T>(mut future: impl Future<Output = T> + Unpin) -> Option<T> {
+pub async fn until_handed_off<T>(mut future: impl Future<Output = T> + Unpin) -> Option<T> {
     poll_fn(|cx| match Pin::new(&mut future).poll(cx) {
         Poll::Ready(result) => Poll::Ready(Some(result)),
-        Poll::Pending if on_lock_thread() => Poll::Ready(None),
+        Poll::Pending if on_background_runtime() => Poll::Ready(None),
         Poll::Pending => Poll::Pending,
     })
     .await

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::{on_lock_thread, runs_tasks, until_taken_over};
+use super::{on_background_runtime, runs_tasks, until_handed_off};
 
 /// A runtime that does not start a new task within this time is considered stalled.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(25);
@@ -26,7 +26,7 @@ impl CallerRuntime {
 
     /// The runtime for a request that starts now. `None` selects the background runtime.
     pub fn for_request(&self) -> Option<&Handle> {
-        self.0.as_ref().filter(|_| !on_lock_thread())
+        self.0.as_ref().filter(|_| !on_background_runtime())
     }
 }
 
@@ -42,7 +42,7 @@ pub async fn unless_stalled<T>(
     grace: Duration,
     mut request: impl Future<Output = T> + Unpin,
 ) -> Option<T> {
-    if let Some(response) = until_taken_over(&mut request).await {
+    if let Some(response) = until_handed_off(&mut request).await {
         return Some(response);
     }
     if let Ok(response) = timeout(grace, &mut request).await {

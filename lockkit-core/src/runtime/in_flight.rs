@@ -36,7 +36,7 @@ impl<T: 'static> InFlight<T> {
         // Wrap the caller's waker: the background runtime calls it, and a panic in the waker must
         // not unwind into that runtime.
         let waker = match &self.waker {
-            _ if background::on_lock_thread() => cx.waker(),
+            _ if background::on_background_runtime() => cx.waker(),
             Some((original, wrapper)) if original.will_wake(cx.waker()) => wrapper,
             _ => &self.waker.insert((cx.waker().clone(), catching_panics(cx.waker()))).1,
         };

@@ -15,7 +15,7 @@ mod timers;
 #[cfg(feature = "testing")]
 mod tokio_time;
 
-pub use self::background::{on_lock_thread, until_taken_over};
+pub use self::background::{on_background_runtime, until_handed_off};
 pub use self::caller::{CallerRuntime, unless_stalled};
 pub use self::drivers::can_drive_connections;
 pub(crate) use self::in_flight::InFlight;

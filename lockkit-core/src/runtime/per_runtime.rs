@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn caches_per_runtime_and_evicts_the_least_recently_used() {
         let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let (numbers, first) = (PerRuntime::default(), runtime());
+        let numbers = PerRuntime::default();
+        let first = runtime();
         assert_eq!(numbers.of(first.handle(), || 0), 0);
         assert_eq!(numbers.of(first.handle(), || 1), 0, "the cached value was not reused");
         let others: Vec<_> = (1..=MAX_RUNTIMES).map(|n| (n, runtime())).collect();

@@ -87,7 +87,8 @@ impl TokioTime {
         if timers.get(&id).is_some_and(|(scheduled, _)| *scheduled <= at) {
             return;
         }
-        let (time, handler) = (Arc::clone(self), Arc::clone(handler));
+        let time = Arc::clone(self);
+        let handler = Arc::clone(handler);
         let task = self.runtime.spawn(async move {
             time.sleep_until(at).await;
             time.timers.lock().remove(&id);

@@ -36,7 +36,7 @@ pub enum Fault {
     HangAfter,
     /// The request fails with a non-retryable permission error.
     Deny,
-    /// The request is paused until [`Faulty::let_go`] is called, then takes effect.
+    /// The request is paused until [`Faulty::unblock`] is called, then takes effect.
     Hold,
 }
 
@@ -71,10 +71,9 @@ pub enum Outcome {
 }
 
 /// An entry in the request log.
-#[doc(alias = "LogEntry")]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Exchanged {
+pub struct LogEntry {
     /// The claim's token.
     pub token: Token,
     /// The claim's key.
@@ -101,7 +100,7 @@ pub struct Faulty {
 struct Script {
     scheduler: Scheduler,
     faults: Mutex<Faults>,
-    log: Mutex<Vec<Exchanged>>,
+    log: Mutex<Vec<LogEntry>>,
     logged: Notify,
     resume: Notify,
     late: Mutex<Option<Duration>>,
@@ -149,13 +148,12 @@ impl Faulty {
     }
 
     /// Resumes all requests that [`Fault::Hold`] has paused.
-    #[doc(alias = "resume")]
-    pub fn let_go(&self) {
+    pub fn unblock(&self) {
         self.script.resume.notify_waiters();
     }
 
     /// Returns all requests so far.
-    pub fn log(&self) -> Vec<Exchanged> {
+    pub fn log(&self) -> Vec<LogEntry> {
         self.script.log.lock().clone()
     }
 
@@ -169,7 +167,7 @@ impl Faulty {
     ///
     /// # Cancel safety
     /// Cancel-safe.
-    pub async fn logged(&self, mut predicate: impl FnMut(&[Exchanged]) -> bool) {
+    pub async fn logged(&self, mut predicate: impl FnMut(&[LogEntry]) -> bool) {
         loop {
             let mut logged = std::pin::pin!(self.script.logged.notified());
             logged.as_mut().enable();
@@ -188,7 +186,8 @@ impl DistributedLock for Faulty {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        let (token, key) = (claim.token, claim.key.clone());
+        let token = claim.token;
+        let key = claim.key.clone();
         let hedged_op_timeout = self.core().is_hedged().then_some(claim.op_timeout);
         let inner = self.inner.contend(claim);
         let injector = Injector { token, key, hedged_op_timeout, script: Arc::clone(&self.script) };
@@ -278,7 +277,7 @@ impl Script {
         let at = {
             let mut log = self.log.lock();
             let begun = self.scheduler.now();
-            log.push(Exchanged { token, key, op, begun, outcome: Outcome::Open });
+            log.push(LogEntry { token, key, op, begun, outcome: Outcome::Open });
             log.len() - 1
         };
         self.logged.notify_waiters();

@@ -2,7 +2,7 @@
 
 mod faulty;
 
-pub use faulty::{Exchanged, Fault, Faulty, Op, Outcome};
+pub use faulty::{Fault, Faulty, LogEntry, Op, Outcome};
 
 use crate::api::Core;
 use crate::backend::Settings;
@@ -31,8 +31,7 @@ pub fn batch_every_request(core: &Core) {
 
 /// Returns the number of tasks on the background runtime. Each waiter, in-flight renewal and
 /// cleanup has one; an idle held lock has none.
-#[doc(alias = "background_tasks")]
-pub fn lock_thread_tasks() -> usize {
+pub fn background_tasks() -> usize {
     background::running().map_or(0, |thread| thread.handle().metrics().num_alive_tasks())
 }
 

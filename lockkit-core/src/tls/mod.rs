@@ -54,7 +54,8 @@ impl Tls {
         // Seed the random number generator now. Seeding can take 100 ms, which is longer than a
         // short TTL allows for a handshake.
         let _ = provider()?.secure_random.fill(&mut [0]);
-        let (last_valid, core) = (Mutex::new(None), core.clone());
+        let last_valid = Mutex::new(None);
+        let core = core.clone();
         let validate = move |pem| {
             let previous: Option<Arc<Validated>> = last_valid.lock().clone();
             let is_current = |p: &&Arc<Validated>| p.pem == pem && p.created.elapsed() < MAX_AGE;

@@ -85,7 +85,8 @@ impl<Q, R> LockLayer<Q, R> {
 
 impl<Q, R> Clone for LockLayer<Q, R> {
     fn clone(&self) -> Self {
-        let (lock, key) = (Arc::clone(&self.lock), Arc::clone(&self.key));
+        let lock = Arc::clone(&self.lock);
+        let key = Arc::clone(&self.key);
         Self { lock, key, refuse: Arc::clone(&self.refuse), attach: Arc::clone(&self.attach) }
     }
 }
@@ -141,7 +142,8 @@ where
         // Call the instance that `poll_ready` reported ready. Its clone may not be.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
-        let (refuse, attach) = (Arc::clone(&self.layer.refuse), Arc::clone(&self.layer.attach));
+        let refuse = Arc::clone(&self.layer.refuse);
+        let attach = Arc::clone(&self.layer.attach);
         Box::pin(async move {
             let mut guard = match acquire.await {
                 Ok(guard) => guard,

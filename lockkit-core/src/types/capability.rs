@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::{Error, Result};
-use crate::util::shown;
+use crate::util::redact_input;
 
 /// The features and guarantees of a backend.
 ///
@@ -20,7 +20,6 @@ pub struct Capabilities {
     /// How the store frees the lock of a crashed holder.
     pub lease: LeaseKind,
     /// The minimum TTL. That of a request is raised to it, but a client's default must not be shorter.
-    #[doc(alias = "min_ttl")]
     pub smallest_ttl: Duration,
     /// Whether the store serves waiters in FIFO order across all clients.
     pub fair: bool,
@@ -39,8 +38,7 @@ pub struct Capabilities {
     /// Whether a release notifies the waiters of other clients. Otherwise they rely on polling.
     pub push: bool,
     /// The minimum supported server version, if any.
-    #[doc(alias = "min_version")]
-    pub least_version: Option<&'static str>,
+    pub min_version: Option<&'static str>,
     /// Whether held locks survive a failover.
     pub failover: Failover,
     /// Whether a held lock can be [detached](crate::Guard::detach) and resumed by another client.
@@ -78,7 +76,7 @@ impl Capabilities {
             inspection: false,
             forced_release: false,
             push: false,
-            least_version: None,
+            min_version: None,
             failover: Failover::Unsafe,
             detach: false,
             distributed: false,
@@ -202,7 +200,7 @@ impl FromStr for Capability {
             let names: Vec<_> = Self::all().map(|known| format!("`{}`", known.name())).collect();
             Error::configuration(format!(
                 "`{}` is not a capability; expected one of {}",
-                shown(name).escape_debug(),
+                redact_input(name).escape_debug(),
                 names.join(", ")
             ))
         })

@@ -86,8 +86,7 @@ impl Error {
     /// Creates the [`Error::Configuration`] for incompatible modes: `key` is requested as `wanted`
     /// while it is held or awaited as `other`. Backends must return it instead of letting the claim
     /// wait. If only the permit limit differs, the engine retries until the caller's timeout.
-    #[doc(alias = "incompatible_modes")]
-    pub fn other_family(key: &Key, other: Mode, wanted: Mode) -> Self {
+    pub fn incompatible_modes(key: &Key, other: Mode, wanted: Mode) -> Self {
         let mut failure = Failure::new(format!(
             "`{}` is in use as {other}, which is incompatible with the requested mode: {wanted}",
             key.redacted()
@@ -119,9 +118,8 @@ impl Error {
 
     /// Prefixes the message with the context `what`. Has no effect on variants without a
     /// [`Failure`].
-    #[doc(alias = "context")]
     #[must_use]
-    pub fn about(mut self, what: &str) -> Self {
+    pub fn context(mut self, what: &str) -> Self {
         match &mut self {
             Self::Unavailable(f)
             | Self::Permission(f)

@@ -108,12 +108,10 @@ fn whole_millis(d: Duration) -> Duration {
 }
 
 /// The holder selector of a [forced release](crate::DistributedLock::force_release).
-#[doc(alias = "HolderSelector")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Which {
     /// Any holder. If there are several, all are released.
-    #[doc(alias = "Any")]
     Whoever,
     /// The holder with this fencing token. This cannot release a later holder by accident.
     Fence(u64),

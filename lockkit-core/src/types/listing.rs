@@ -69,8 +69,7 @@ pub fn stored_prefix(prefix: &str) -> String {
 }
 
 /// Returns the exclusive upper bound of a range scan for `prefix`, which must not contain `0xFF`.
-#[doc(alias = "prefix_end")]
-pub fn behind(prefix: &[u8]) -> Vec<u8> {
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     match prefix.split_last() {
         Some((last, rest)) => [rest, &[last.saturating_add(1)]].concat(),
         None => vec![0xFF],
@@ -98,7 +97,7 @@ mod tests {
             let stored = encoding::encode(&name).into_owned();
             prop_assert!(stored.starts_with(&stored_prefix(&prefix)));
             for (prefix, whole) in [(prefix.as_str(), &name), (&stored_prefix(&prefix), &stored)] {
-                let behind = behind(prefix.as_bytes());
+                let behind = prefix_end(prefix.as_bytes());
                 prop_assert!(prefix.as_bytes() <= whole.as_bytes() && whole.as_bytes() < &behind[..]);
             }
         }

@@ -36,6 +36,6 @@ pub use self::mode::Mode;
 pub use self::operation::{Released, Stage};
 pub use self::prefix::Prefix;
 pub use self::request::{Owner, Request, Wait};
-pub use self::server::{Member, Reading, Server, Work};
+pub use self::server::{ClockSample, Member, OperationCounter, Server};
 pub(crate) use self::ticket::Ticket;
 pub use self::token::Token;

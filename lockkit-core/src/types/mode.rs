@@ -26,8 +26,7 @@ pub enum Mode {
 impl Mode {
     /// Returns whether the modes are compatible, meaning that they may be used on the same key at
     /// the same time. One claim may still have to wait for the other.
-    #[doc(alias = "is_compatible")]
-    pub fn same_family(self, other: Self) -> bool {
+    pub fn is_compatible(self, other: Self) -> bool {
         match (self, other) {
             (Self::Permit { limit: a }, Self::Permit { limit: b }) => a == b,
             (Self::Permit { .. }, _) | (_, Self::Permit { .. }) => false,

@@ -14,15 +14,13 @@ pub struct Server {
     /// The server's version, such as `7.0.15`.
     pub version: Option<String>,
     /// A sample of the server's clock, if leases or fencing tokens depend on it.
-    pub clock: Option<Reading>,
+    pub clock: Option<ClockSample>,
     /// The server's operation counter, which covers at least the time since it started.
-    pub work: Option<Work>,
+    pub work: Option<OperationCounter>,
     /// Further details, as pairs of topic and description.
-    #[doc(alias = "details")]
-    pub facts: Vec<(&'static str, String)>,
+    pub details: Vec<(&'static str, String)>,
     /// Warnings, as pairs of topic and description.
-    #[doc(alias = "warnings")]
-    pub dangers: Vec<(&'static str, String)>,
+    pub warnings: Vec<(&'static str, String)>,
     /// The typed form of some of the `facts` and `dangers`.
     findings: Vec<Finding>,
 }
@@ -53,7 +51,7 @@ impl Server {
     /// Like [`add`](Self::add), for a finding that is not about this server in particular.
     #[doc(hidden)]
     pub fn add_general(&mut self, finding: Finding) {
-        let entries = if finding.is_warning() { &mut self.dangers } else { &mut self.facts };
+        let entries = if finding.is_warning() { &mut self.warnings } else { &mut self.details };
         entries.push((finding.topic, finding.text()));
         self.findings.push(finding);
     }
@@ -61,8 +59,8 @@ impl Server {
     /// Returns a finding for each entry of `facts` and `dangers`.
     #[doc(hidden)]
     pub fn findings(&self) -> Vec<Finding> {
-        let facts = self.facts.iter().map(|entry| (Status::Passed, entry));
-        let dangers = self.dangers.iter().map(|entry| (Status::Failed, entry));
+        let facts = self.details.iter().map(|entry| (Status::Passed, entry));
+        let dangers = self.warnings.iter().map(|entry| (Status::Failed, entry));
         let findings = facts.chain(dangers).map(|(status, (topic, text))| {
             let added = self.findings.iter().find(|f| f.topic == *topic && f.text() == *text);
             let untyped = || Finding::new(Check::Other, status, text).topic(topic).on(&self.name);
@@ -77,8 +75,7 @@ impl Server {
 #[non_exhaustive]
 pub struct Member {
     /// The member's role, such as `replica`.
-    #[doc(alias = "role")]
-    pub what: String,
+    pub role: String,
     /// The member's advertised client addresses, as `host:port`. The list is empty if the member
     /// has never started. The addresses may be reachable only from the servers' network.
     pub addresses: Vec<String>,
@@ -87,14 +84,13 @@ pub struct Member {
 impl Member {
     /// Creates a member from its role and addresses.
     pub fn new(what: impl Into<String>, addresses: Vec<String>) -> Self {
-        Self { what: what.into(), addresses }
+        Self { role: what.into(), addresses }
     }
 }
 
 /// A sample of a server's clock.
-#[doc(alias = "ClockSample")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
+pub struct ClockSample {
     /// The server's time.
     pub there: SystemTime,
     /// The local time at the midpoint of the request.
@@ -103,7 +99,7 @@ pub struct Reading {
     pub within: Duration,
 }
 
-impl Reading {
+impl ClockSample {
     /// Creates a sample from the server's time `there` and the local time at which the request was
     /// `sent`. Call it as soon as the response arrives.
     pub fn new(there: SystemTime, sent: SystemTime) -> Self {
@@ -128,9 +124,8 @@ impl Reading {
 }
 
 /// A server's cumulative operation counter. Subtract two samples to measure load.
-#[doc(alias = "OperationCounter")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Work {
+pub struct OperationCounter {
     /// The number of operations.
     pub done: u64,
     /// The unit, such as `commands`.
@@ -144,10 +139,11 @@ mod tests {
     #[test]
     fn clocks_are_compared_in_both_directions() {
         let here = SystemTime::now();
-        let (second, within) = (Duration::from_secs(1), Duration::ZERO);
-        let difference = |there| Reading { there, here, within }.difference();
+        let second = Duration::from_secs(1);
+        let within = Duration::ZERO;
+        let difference = |there| ClockSample { there, here, within }.difference();
         assert_eq!(difference(here + second), (second, false));
         assert_eq!(difference(here - second), (second, true));
-        assert_eq!(Reading::of_micros(u64::MAX, here).map(|r| r.difference().1), Some(false));
+        assert_eq!(ClockSample::of_micros(u64::MAX, here).map(|r| r.difference().1), Some(false));
     }
 }

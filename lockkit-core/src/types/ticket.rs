@@ -37,7 +37,8 @@ impl fmt::Display for Ticket {
             Mode::Permit { limit } => limit.to_string(),
         };
         let tokens = self.tokens.iter().map(Token::to_string).collect::<Vec<_>>().join(".");
-        let (backend, ttl) = (encoding::encode(&self.backend), self.ttl.as_millis());
+        let backend = encoding::encode(&self.backend);
+        let ttl = self.ttl.as_millis();
         write!(f, "{VERSION}/{backend}/{mode}/{ttl}/{tokens}/{}", self.key.encoded())
     }
 }
@@ -96,7 +97,8 @@ mod tests {
     #[test]
     fn oversized_tickets_are_rejected() {
         let ticket = |backend: &str, tokens| {
-            let (tokens, key) = (vec![TOKEN; tokens].join("."), "%20".repeat(512));
+            let tokens = vec![TOKEN; tokens].join(".");
+            let key = "%20".repeat(512);
             format!("lockkit1/{backend}/x/1000/{tokens}/{key}").parse::<Ticket>()
         };
         assert!(ticket("migration", 2).is_ok());

@@ -20,6 +20,6 @@ pub use self::in_order::read_in_order;
 pub use self::mutex::Mutex;
 pub(crate) use self::opaque::Opaque;
 pub(crate) use self::redact::redact_bytes;
-pub use self::redact::{redact, redact_path, shown};
+pub use self::redact::{redact, redact_input, redact_path};
 pub(crate) use self::secret_names::is_password;
 pub use self::secret_names::may_be_secret;

@@ -55,7 +55,7 @@ pub(crate) fn redact_bytes(bytes: &[u8]) -> String {
 /// A user may pass a connection string with a password where a name or path is expected. Text that
 /// resembles a URL is therefore truncated after its first colon, and any text after `password=`.
 /// For a key or label, use [`redact`](crate::support::redact), which leaves ordinary ones unchanged.
-pub fn shown(text: &str) -> Cow<'_, str> {
+pub fn redact_input(text: &str) -> Cow<'_, str> {
     let is_url = |colon: &usize| text[*colon..].contains('@') || text[*colon..].contains("//");
     let follows_name =
         |equals: &usize| secret_names::ends_with_password(text[..*equals].trim_end());
@@ -319,7 +319,7 @@ mod tests {
         #[test]
         fn any_text_is_accepted(text in "(redis|a|pwd|é|1|%|%2F|[:/@=?&#, ]){0,24}") {
             redact(&text);
-            shown(&text);
+            redact_input(&text);
         }
 
         #[test]

@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::{
     Admin, Capabilities, Claim, Contender, Core, Cursor, DistributedLock, Error, FenceOffset,
-    Fencing, Holder, Key, Memory, Mode, Page, Result, Server, Settings, Which, on_lock_thread,
+    Fencing, Holder, Key, Memory, Mode, Page, Result, Server, Settings, Which,
+    on_background_runtime,
 };
 
 const TIMEOUT: Duration = Duration::from_millis(20);
@@ -26,7 +27,7 @@ struct Store {
 
 impl Store {
     fn request(&self) -> Result<()> {
-        assert!(on_lock_thread());
+        assert!(on_background_runtime());
         match self.requests.fetch_add(1, Ordering::Relaxed) < self.failures {
             true => Err(Error::unavailable("a stale connection")),
             false => Ok(()),

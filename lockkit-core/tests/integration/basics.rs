@@ -22,7 +22,8 @@ async fn acquire_and_release() {
 #[tokio::test]
 async fn a_waiter_gets_the_key_on_release() {
     for memory in [Memory::new(), Memory::fair()] {
-        let (a, b) = (memory.another_client(), memory);
+        let a = memory.another_client();
+        let b = memory;
         let guard = a.acquire("k").await.unwrap();
         let mut events = b.core().events();
         let waiter = tokio::spawn(b.acquire("k"));

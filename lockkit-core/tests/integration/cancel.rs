@@ -12,7 +12,7 @@ use crate::common::{Fixture, LIMIT, MS, assert_no_tasks, poll_up_to, real_fixtur
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::is_on_time;
-use lockkit_core::testing::{Exchanged, Fault, Op, Outcome, watchdog_entries};
+use lockkit_core::testing::{Fault, LogEntry, Op, Outcome, watchdog_entries};
 use lockkit_core::{Acquire, DistributedLock, LockExt, Memory, Request, Stage};
 use tokio::task::JoinSet;
 
@@ -189,7 +189,7 @@ async fn acquire_that_gets_the_key_but_is_not_polled(fixture: Fixture<Memory>) {
     })
     .await;
     holder.release().await.unwrap();
-    let granted = |e: &Exchanged| e.op == Op::Attempt(Stage::Wait) && e.outcome == Outcome::Yes;
+    let granted = |e: &LogEntry| e.op == Op::Attempt(Stage::Wait) && e.outcome == Outcome::Yes;
     eventually(Strict(LIMIT), "the key is granted", || fixture.faulty.log().iter().any(granted))
         .await;
     fixture.assert_free("k").await;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::common::{LIMIT, MS, poll_up_to};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Faulty, Op, lock_thread_tasks, watchdog_entries};
+use lockkit_core::testing::{Fault, Faulty, Op, background_tasks, watchdog_entries};
 use lockkit_core::{DistributedLock, Guard, LockExt, Memory, Request, Stage};
 
 const KEYS: usize = 3;
@@ -156,7 +156,7 @@ async fn holders_never_overlap_under_random_faults() {
     let end = Instant::now() + Duration::from_secs(number("CHAOS_SECONDS").unwrap_or(5));
     println!("CHAOS_SEED={seed}");
     tokio::join!(run(Memory::new(), seed, end), run(Memory::fair(), seed, end));
-    eventually(Strict(LIMIT), "the background runtime has no task", || lock_thread_tasks() == 0)
+    eventually(Strict(LIMIT), "the background runtime has no task", || background_tasks() == 0)
         .await;
     eventually(Strict(LIMIT), "the watchdog has no entry", || watchdog_entries() == 0).await;
 }

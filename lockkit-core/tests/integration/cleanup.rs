@@ -95,7 +95,8 @@ impl Contender for DropProbe {
 #[test]
 fn a_contender_is_dropped_in_a_runtime_even_if_the_caller_has_none() {
     let mut context = Context::from_waker(Waker::noop());
-    let (memory, in_runtime) = (Memory::new(), Arc::new(AtomicBool::new(false)));
+    let memory = Memory::new();
+    let in_runtime = Arc::new(AtomicBool::new(false));
     let mut acquire = || {
         let probe = |claim| DropProbe(memory.contend(claim), Arc::clone(&in_runtime));
         let request = Request::new("k").timeout(Duration::ZERO);

@@ -62,7 +62,9 @@ async fn the_provider_is_called_for_each_connection_and_overrides_the_url() {
 
 #[tokio::test]
 async fn concurrent_connections_share_a_call() {
-    let (core, login, finish) = (core(), url_login(), Arc::new(Notify::new()));
+    let core = core();
+    let login = url_login();
+    let finish = Arc::new(Notify::new());
     let finished = Arc::clone(&finish);
     let calls = provide(&core, move |_| {
         let finished = Arc::clone(&finished);
@@ -80,7 +82,8 @@ async fn concurrent_connections_share_a_call() {
 
 #[tokio::test]
 async fn a_failing_provider_falls_back_to_its_previous_result() {
-    let (core, login) = (core(), url_login());
+    let core = core();
+    let login = url_login();
     provide(&core, |n| async move {
         match n {
             0 | 2 => Err("the vault is sealed".into()),
@@ -148,7 +151,8 @@ async fn the_provider_is_dropped_with_the_client() {
 
 #[tokio::test]
 async fn a_password_file_is_read_for_each_connection() {
-    let (core, dir) = (core(), tempfile::tempdir().unwrap());
+    let core = core();
+    let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("password");
     fs::write(&path, "one").unwrap();
     let login = file_login(&path).unwrap();

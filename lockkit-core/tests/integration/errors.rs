@@ -50,7 +50,7 @@ async fn every_way_to_acquire_reports_a_closed_client() {
     ];
     for error in errors {
         assert!(matches!(error, Error::Configuration(_)), "{error}");
-        assert!(error.about("checkout").is_closed());
+        assert!(error.context("checkout").is_closed());
     }
 }
 

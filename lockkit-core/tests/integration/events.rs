@@ -10,7 +10,8 @@ use lockkit_core::{DistributedLock, EventKind, LockExt, Request, Stage};
 
 /// Computes the numbers of waiters and held locks from `events`.
 pub(crate) fn gauges(events: impl IntoIterator<Item = EventKind>) -> (i32, i32) {
-    let (mut waiting, mut held) = (0, 0);
+    let mut waiting = 0;
+    let mut held = 0;
     for kind in events {
         match kind {
             EventKind::Waiting => waiting += 1,

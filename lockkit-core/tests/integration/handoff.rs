@@ -3,7 +3,7 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockkit_core::testing::{Exchanged, Fault, Op, Outcome, TestLock};
+use lockkit_core::testing::{Fault, LogEntry, Op, Outcome, TestLock};
 use lockkit_core::{DistributedLock, LockExt, Request, Stage, Which};
 
 use crate::common::{MS, fixture, poll_up_to};
@@ -29,7 +29,7 @@ async fn a_request_completes_when_its_caller_stops_polling() {
     let mut acquire = fixture.faulty.acquire(Request::new("k").op_timeout(Duration::from_secs(20)));
     let mut context = Context::from_waker(Waker::noop());
     assert!(std::pin::Pin::new(&mut acquire).poll(&mut context).is_pending());
-    let ended = |e: &Exchanged| e.outcome != Outcome::Open;
+    let ended = |e: &LogEntry| e.outcome != Outcome::Open;
     let end = fixture.faulty.logged(|log| log.iter().any(ended));
     tokio::time::timeout(MS(5000), end).await.expect("the request should complete");
     assert_eq!(fixture.elapsed(), MS(50), "the request is handed off after 50 ms");

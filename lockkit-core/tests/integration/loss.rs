@@ -20,7 +20,8 @@ async fn a_lost_guard_is_never_held_again() {
         let lost = Arc::new(AtomicBool::new(false));
         let readers: Vec<_> = (0..2)
             .map(|_| {
-                let (guard, lost) = (Arc::clone(&guard), Arc::clone(&lost));
+                let guard = Arc::clone(&guard);
+                let lost = Arc::clone(&lost);
                 std::thread::spawn(move || {
                     // Spin only while a response can race with the deadline.
                     std::thread::sleep(MS(48));
@@ -56,7 +57,7 @@ async fn a_late_renewal_does_not_revive_the_lock() {
     fixture.faulty.logged(|log| log.iter().any(|e| e.op == Op::Renew)).await;
     let lost = guard.lost().await;
     assert_eq!(fixture.elapsed(), MS(2700));
-    fixture.faulty.let_go();
+    fixture.faulty.unblock();
     assert!(matches!(lost.reason, LossReason::Expired { .. }));
     tokio::time::sleep(MS(100)).await;
     let renewal = fixture.faulty.log().into_iter().rfind(|e| e.op == Op::Renew).unwrap();

@@ -43,7 +43,7 @@ async fn a_request_that_is_not_sent_names_the_cause_and_needs_no_release() {
 
     sleep(MS(300)).await;
     client.every(FIRST, Fault::None);
-    client.let_go();
+    client.unblock();
     assert!(callers.join_all().await.iter().all(Result::is_ok));
     sleep(MS(1000)).await;
     let reports = std::iter::from_fn(|| events.try_recv()).filter_map(|event| match event.kind {
@@ -145,7 +145,7 @@ async fn the_waiters_of_a_key_keep_their_order() {
         sleep(MS(1)).await;
     }
     client.every(FIRST, Fault::None);
-    client.let_go();
+    client.unblock();
     let mut grants = waiters.join_all().await;
     grants.sort_unstable();
     assert_eq!(Vec::from_iter(grants.into_iter().map(|(_, n)| n)), [0, 1, 2, 3, 4]);
@@ -215,5 +215,5 @@ async fn unacknowledged_renewals_do_not_block_acquires() {
     eventually(Strict(LIMIT), "all renewals are in flight", are_in_flight).await;
     sleep(MS(1000)).await;
     assert!(fixture.faulty.try_acquire("new").await.unwrap().is_some());
-    fixture.faulty.let_go();
+    fixture.faulty.unblock();
 }

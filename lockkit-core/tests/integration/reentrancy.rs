@@ -33,7 +33,8 @@ async fn concurrent_grants_to_one_owner_are_merged() {
     let request = || Request::new("k").owner("o").shared();
     fixture.faulty.every(Op::Attempt(Stage::First), Fault::Delay(MS(20)));
     let (a, b) = tokio::join!(fixture.faulty.acquire(request()), fixture.faulty.acquire(request()));
-    let (first, second) = (a.unwrap(), b.unwrap());
+    let first = a.unwrap();
+    let second = b.unwrap();
     assert_eq!(first.token(), second.token());
     second.release().await.unwrap();
     assert!(first.is_held());
@@ -50,7 +51,8 @@ async fn concurrent_grants_to_one_owner_are_merged() {
 /// deadlock.
 #[tokio::test(start_paused = true)]
 async fn an_owner_tries_the_store_before_queueing() {
-    let (fixture, owners) = (fixture(), TestLock::new());
+    let fixture = fixture();
+    let owners = TestLock::new();
     let mut capabilities = fixture.other.core().capabilities().clone();
     capabilities.stored_reentrancy = true;
     let core = core_on_clock_of(fixture.other.core(), capabilities, without_polling());

@@ -50,7 +50,7 @@ struct OnSession {
 impl OnSession {
     fn on_session(&self, lease: Lease) -> Lease {
         let validity = lease.ttl * 2 / 3;
-        lease.believed_for(validity).on(self.session.clone())
+        lease.with_validity(validity).on(self.session.clone())
     }
 }
 
@@ -81,7 +81,8 @@ impl Contender for OnSession {
 async fn the_end_of_a_session_ends_its_claims_and_no_others() {
     let lock = Sessions::new();
     let other = Sessions { memory: lock.memory.another_client(), session: SharedLease::new() };
-    let (a, b) = (lock.acquire("a").await.unwrap(), lock.acquire("b").await.unwrap());
+    let a = lock.acquire("a").await.unwrap();
+    let b = lock.acquire("b").await.unwrap();
     let released = lock.acquire("c").await.unwrap();
     released.release().await.unwrap();
     let elsewhere = other.acquire("d").await.unwrap();

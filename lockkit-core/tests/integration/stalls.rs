@@ -79,7 +79,8 @@ async fn assert_reports_loss(lock: &Memory) {
 #[test]
 fn a_blocked_subscriber_delays_neither_locks_nor_other_subscribers() {
     isolated(async {
-        let (lock, other) = (Memory::new(), Blocked::default());
+        let lock = Memory::new();
+        let other = Blocked::default();
         other.resume();
         lock.subscribe(Blocked::default());
         lock.subscribe(other.clone());
@@ -132,7 +133,8 @@ fn loss_is_reported_while_the_background_runtime_is_blocked() {
 #[test]
 fn warnings_are_logged_once_without_a_subscription_and_without_blocking() {
     isolated(async {
-        let (lock, logger) = (Memory::new(), Blocked::install_as_logger());
+        let lock = Memory::new();
+        let logger = Blocked::install_as_logger();
         let _held = lock.acquire("k").await.unwrap();
         lock.core().warn("from the caller");
         let core = lock.core().clone();
@@ -178,7 +180,8 @@ fn a_warning_before_the_first_lock_is_logged_at_once() {
 fn a_full_queue_counts_what_it_drops_and_keeps_gauges_correct() {
     const CYCLES: usize = 20_000;
     isolated(async {
-        let (lock, subscriber) = (Memory::new(), Blocked::default());
+        let lock = Memory::new();
+        let subscriber = Blocked::default();
         lock.subscribe(subscriber.clone());
         let mut stream = lock.core().events();
         let request = |key| Request::new(key).ttl(LIMIT * 60).timeout(LIMIT * 60);

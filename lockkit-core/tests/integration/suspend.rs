@@ -4,7 +4,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::common::{LIMIT, MS, timed};
-use conformance_tests::stood_still;
+use conformance_tests::stall_time;
 use lockkit_core::{Clock, LockExt, LossReason, Memory, Request, Settings};
 
 #[tokio::test]
@@ -32,14 +32,14 @@ async fn a_task_awaiting_the_loss_is_woken() {
     let guard = memory.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
     let waiting = tokio::spawn(guard.lost());
     // The first call starts the monitor that records stalls of this process.
-    stood_still(Duration::ZERO);
+    stall_time(Duration::ZERO);
     // Let the task start waiting, then simulate a suspend. The renewal timer fires within TTL/3.
     tokio::task::yield_now().await;
     clock.advance(MS(3000));
     let (lost, took) = timed(tokio::time::timeout(LIMIT, waiting)).await;
     assert_eq!(lost.expect("the task should be woken").unwrap().reason.reason(), "expired");
     // The limit is strict, because the timer of the original deadline fires soon after it.
-    assert!(took < MS(2500) + stood_still(took), "{took:?}");
+    assert!(took < MS(2500) + stall_time(took), "{took:?}");
 }
 
 /// After the suspend, the working task resumes before the watchdog.

@@ -54,7 +54,8 @@ async fn acquire(memory: &dyn DistributedLock, request: Request) -> Guard {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn dropped_guards_are_released_before_the_task_yields() {
     let remaining = tokio::spawn(async {
-        let (memory, mut guards) = (Memory::new(), Vec::new());
+        let memory = Memory::new();
+        let mut guards = Vec::new();
         for n in 0..300 {
             guards.push(acquire(&memory, Request::new(n.to_string())).await);
         }

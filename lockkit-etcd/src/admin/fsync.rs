@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

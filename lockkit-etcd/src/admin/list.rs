@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
-use lockkit_core::listing::behind;
+use lockkit_core::listing::prefix_end;
 use lockkit_core::{Cursor, Deadline, Error, Key, Names, Page, Result};
 use tokio::task::JoinSet;
 
@@ -34,7 +34,7 @@ impl Shared {
         // etcd rejects an empty key; `\0` is the lowest valid one.
         let start = if from.is_empty() { vec![0] } else { from };
         let options =
-            GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
+            GetOptions::new().with_range(prefix_end(&range)).with_keys_only().with_limit(PAGE_SIZE);
         let response = self.endpoints.get(&start, Some(&options), deadline).await?.value;
         let page = self.with_leases(response.kvs()).await?;
 

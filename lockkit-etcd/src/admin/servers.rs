@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
-use lockkit_core::internal::Finding;
+use lockkit_core::support::Finding;
 use lockkit_core::url::Address;
-use lockkit_core::{Deadline, Member, Result, Server, Work};
+use lockkit_core::{Deadline, Member, OperationCounter, Result, Server};
 
 use crate::config::DEFAULT_PORT;
 use crate::deployment::HostStatus;
@@ -109,13 +109,14 @@ fn describe_server(host: &HostStatus, findings: Vec<Finding>) -> Server {
     if let Some(details) = &host.details {
         server.version = Some(details.version().to_owned());
         // Each write is one Raft log entry on every member.
-        server.work = Some(Work { done: details.raft_applied_index(), what: "log entries" });
+        server.work =
+            Some(OperationCounter { done: details.raft_applied_index(), what: "log entries" });
         let mebibytes = details.db_size() / (1024 * 1024);
-        server.facts.push(("disk", format!("the database size is {mebibytes} MiB")));
+        server.details.push(("disk", format!("the database size is {mebibytes} MiB")));
     }
     if host.is_proxy {
         let fact = "is a gRPC proxy; the other details describe one of the members behind it";
-        server.facts.push(("proxy", fact.to_owned()));
+        server.details.push(("proxy", fact.to_owned()));
     }
     for finding in findings {
         server.add(finding);

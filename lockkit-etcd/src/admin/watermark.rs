@@ -9,8 +9,8 @@ use etcd_client::{
     Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse,
     TxnResponse,
 };
-use lockkit_core::internal::read_in_order;
-use lockkit_core::listing::{behind, stored_prefix};
+use lockkit_core::listing::{prefix_end, stored_prefix};
+use lockkit_core::support::read_in_order;
 use lockkit_core::{Cursor, Deadline, Error, Key, Page, Result, encoding};
 
 use crate::format::{value, watermark_key, watermark_prefix};
@@ -99,7 +99,7 @@ impl Shared {
         let range = [&prefix, stored_prefix(name_prefix).as_bytes()].concat();
         let start = from.map_or(&range[..], Cursor::as_bytes);
         let options =
-            GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
+            GetOptions::new().with_range(prefix_end(&range)).with_keys_only().with_limit(PAGE_SIZE);
         let page = self.endpoints.get(start, Some(&options), deadline).await?.value;
 
         let decoded = page.kvs().iter().filter_map(|kv| {

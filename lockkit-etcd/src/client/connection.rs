@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
-use lockkit_core::internal::{ConnectionSlot, Liveness};
-use lockkit_core::support::ErrorClass;
+use lockkit_core::support::{ConnectionSlot, ErrorClass, Liveness};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Deadline};
 use tokio::time::timeout;
@@ -131,7 +130,8 @@ impl Connection {
         };
         let delay = if self.is_idle() { deadline.short_delay() } else { deadline.hedge_delay() };
         let probe = || async {
-            let (client, liveness) = (Arc::clone(&connected.client), Arc::clone(liveness));
+            let client = Arc::clone(&connected.client);
+            let liveness = Arc::clone(liveness);
             let confirm = timeout(deadline.timeout(), async move {
                 if responds(&client).await {
                     liveness.confirm();
@@ -210,7 +210,8 @@ impl Connection {
         error: etcd_client::Error,
         generation: u64,
     ) -> BackendError {
-        let (broke, task_ended) = (is_transport_failure(&error), has_driver_task_ended(&error));
+        let broke = is_transport_failure(&error);
+        let task_ended = has_driver_task_ended(&error);
         let mut error = if self.uses_tls() && !self.has_responded() {
             from_new_tls_connection(endpoint, error)
         } else {

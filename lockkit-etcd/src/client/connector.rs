@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
-use lockkit_core::internal::tls::{Tls, Validated};
+use lockkit_core::support::tls::{Tls, Validated};
 use lockkit_core::support::{Mutex, Outcome, race};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, Credentials};

@@ -17,7 +17,7 @@ use etcd_client::{
     Client, Error as EtcdError, GetOptions, GetResponse, LeaseTimeToLiveResponse, Txn, TxnResponse,
 };
 use lockkit_core::support::{ErrorClass, Outcome};
-use lockkit_core::{BootInstant, Core, Deadline, Error, until_taken_over};
+use lockkit_core::{BootInstant, Core, Deadline, Error, until_handed_off};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -278,7 +278,7 @@ impl Endpoints {
         loop {
             // While the caller's task polls this future, a timer would only wake the background
             // runtime needlessly.
-            let inline = until_taken_over(pin!(next_completed(&mut pending))).await;
+            let inline = until_handed_off(pin!(next_completed(&mut pending))).await;
             let completed = match inline {
                 Some(completed) => Ok(completed),
                 None => {

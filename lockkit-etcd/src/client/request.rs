@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError};
-use lockkit_core::{BootInstant, Deadline, until_taken_over};
+use lockkit_core::{BootInstant, Deadline, until_handed_off};
 
 use super::endpoint::Endpoint;
 use super::identity::{ClusterIdentity, FromCluster};
@@ -63,7 +63,7 @@ impl<'a, T> PendingRequest<'a, T> {
                 let name = endpoint.name();
                 let mut request = pin!(send(Arc::clone(&client)));
                 // Most requests complete in the caller's task, and then need no timer.
-                let result = match until_taken_over(request.as_mut()).await {
+                let result = match until_handed_off(request.as_mut()).await {
                     Some(result) => Ok(result),
                     None => Box::pin(connection.unless_dead(&connected, deadline, request)).await,
                 };

@@ -36,7 +36,9 @@ pub(super) async fn connect(
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
     let connector = service_fn(move |uri: Uri| {
-        let (tcp, tls, name) = (tcp.clone(), tls.clone(), name.clone());
+        let tcp = tcp.clone();
+        let tls = tls.clone();
+        let name = name.clone();
         async move {
             let stream = tcp.oneshot(uri).await?.into_inner();
             Ok::<_, BoxError>(TokioIo::new(tls.connect(name, stream).await?))

@@ -63,7 +63,7 @@ impl EtcdContender {
                 && let Some(other) = self.incompatible_mode(&view)
             {
                 self.forget_key();
-                return Err(Error::other_family(&self.claim.key, other, self.claim.mode));
+                return Err(Error::incompatible_modes(&self.claim.key, other, self.claim.mode));
             }
             if stage == Stage::First && matches!(view.position, Position::Blocked(_)) {
                 // `lockkit-core` retries immediately with `Stage::Wait`, which creates the watch.
@@ -129,7 +129,7 @@ impl EtcdContender {
         match refusal {
             Refusal::Busy(holder) => Ok(busy(Wake::never(), holder)),
             Refusal::Incompatible(other) => {
-                Err(Error::other_family(&self.claim.key, other, self.claim.mode))
+                Err(Error::incompatible_modes(&self.claim.key, other, self.claim.mode))
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use etcd_client::TxnOp;
-use lockkit_core::internal::{BatchKind, Batched, Pending};
+use lockkit_core::support::{BatchKind, Batched, Pending};
 use lockkit_core::{Deadline, Mode, Result};
 
 use super::txn::{CreateOptions, Position, QueueView, StoredKey};

@@ -157,13 +157,13 @@ impl EtcdContender {
     /// The mode of the oldest claim, if it is incompatible with this one.
     fn incompatible_mode(&self, view: &QueueView) -> Option<Mode> {
         let mode = self.txns.keys.mode(view.oldest.as_ref()?.key());
-        (!mode.same_family(self.claim.mode)).then_some(mode)
+        (!mode.is_compatible(self.claim.mode)).then_some(mode)
     }
 
     /// The error for a permit claim when another library's key, which counts as exclusive, is
     /// queued behind other permits.
     fn foreign_waiter_error(&self) -> Error {
-        Error::other_family(&self.claim.key, Mode::Exclusive, self.claim.mode)
+        Error::incompatible_modes(&self.claim.key, Mode::Exclusive, self.claim.mode)
     }
 
     /// Records that the key may be attached to this lease.
@@ -199,7 +199,8 @@ impl EtcdContender {
             self.lease_refs.len() != 1 || self.hand_off == Some(HandOff::Lingering);
         let stored = self.stored.filter(|_| !may_have_moved)?;
         let lease = Arc::clone(self.lease(stored.lease).filter(|lease| !lease.is_retired())?);
-        let (key, ttl) = (self.txns.own_key.clone(), lease.ttl());
+        let key = self.txns.own_key.clone();
+        let ttl = lease.ttl();
         Some((HeldKey { key, created: stored.created, lease }, ttl))
     }
 
@@ -260,8 +261,9 @@ impl EtcdContender {
     }
 
     async fn send_delete(&self, deadline: Deadline) -> Result<Response<DeleteResponse>, CallError> {
-        let (key, txns, must_compare) =
-            (&self.txns.own_key[..], &self.txns, self.hand_off.is_some());
+        let key = &self.txns.own_key[..];
+        let txns = &self.txns;
+        let must_compare = self.hand_off.is_some();
         let delete = |etcd: Arc<etcd_client::Client>| async move {
             let mut kv = etcd.kv_client();
             if must_compare {

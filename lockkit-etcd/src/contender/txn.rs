@@ -477,7 +477,8 @@ mod tests {
         let server = Etcd::start().unwrap();
         let client = etcd_client::Client::connect([server.address().to_string()], None);
         let claim = Claim::new(Key::new("a").unwrap(), mode, Duration::from_secs(30));
-        let (keys, value) = (keys(), value::encode(&claim, SystemTime::now()));
+        let keys = keys();
+        let value = value::encode(&claim, SystemTime::now());
         (server, client.await.unwrap(), ClaimTxns::new(keys, &claim, "suffix", value))
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
+use lockkit_core::support::{Check, Finding, Level, Status};
 
 use super::status::HostStatus;
 use crate::client::majority;

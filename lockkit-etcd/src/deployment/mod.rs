@@ -11,8 +11,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::Finding;
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Finding, Mutex, Outcome};
 use lockkit_core::{BootInstant, Core, Result};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -57,7 +56,8 @@ impl Deployment {
     /// Fails if the last check refused new claims. Starts another check if one is due.
     pub(crate) fn admit(self: &Arc<Self>) -> Result<()> {
         let verdict = self.verdict.lock();
-        let (is_due, refusal) = (self.is_due(&verdict), verdict.refusal.clone());
+        let is_due = self.is_due(&verdict);
+        let refusal = verdict.refusal.clone();
         drop(verdict);
         if is_due && let Ok(running) = Arc::clone(&self.running).try_lock_owned() {
             let this = Arc::clone(self);
@@ -126,7 +126,8 @@ impl Deployment {
     async fn read_statuses(self: &Arc<Self>) -> Vec<HostStatus> {
         let mut requests = JoinSet::new();
         for endpoint in self.endpoints.all() {
-            let (this, endpoint) = (Arc::clone(self), Arc::clone(endpoint));
+            let this = Arc::clone(self);
+            let endpoint = Arc::clone(endpoint);
             requests.spawn(async move { this.read_status(&endpoint).await });
         }
         let mut deadline = Instant::now() + self.core.op_timeout();

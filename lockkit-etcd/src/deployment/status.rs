@@ -25,7 +25,8 @@ pub(super) async fn read(
     readable_key: &[u8],
     timeout: Duration,
 ) -> Result<HostStatus, BackendError> {
-    let (name, connection) = (endpoint.name(), &endpoint.connection);
+    let name = endpoint.name();
+    let connection = &endpoint.connection;
     let request = async {
         let connected = connection.client().await?;
         let client = &connected.client;

@@ -81,7 +81,9 @@ mod tests {
     #[test]
     fn holders_are_at_the_front_of_the_queue() {
         let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
-        let (x, s, p) = (Mode::Exclusive, Mode::Shared, permit);
+        let x = Mode::Exclusive;
+        let s = Mode::Shared;
+        let p = permit;
         for (queue, expected) in [
             (vec![], 0),
             (vec![x, x, s], 1),

@@ -155,7 +155,8 @@ impl Keys {
     }
 
     fn without(&self, marker: &str) -> Vec<Range<Vec<u8>>> {
-        let (all, marked) = (self.all(), self.marked(marker));
+        let all = self.all();
+        let marked = self.marked(marker);
         vec![all.start..marked.start, marked.end..all.end]
     }
 
@@ -252,7 +253,7 @@ mod tests {
             for other in modes {
                 let key = keys.claim(other, SUFFIX);
                 assert!(within(&[keys.all()], &key));
-                let expected = !mode.same_family(other);
+                let expected = !mode.is_compatible(other);
                 assert_eq!(
                     within(&keys.incompatible_ranges(mode), &key),
                     expected,
@@ -267,7 +268,8 @@ mod tests {
 
     #[test]
     fn names_with_slashes_do_not_nest() {
-        let (a, b) = (keys("p", "a"), keys("p", "a/b"));
+        let b = keys("p", "a/b");
+        let a = keys("p", "a");
         let inside = b.claim(Mode::Exclusive, SUFFIX);
         assert!(!(a.all().start <= inside && inside < a.all().end));
     }

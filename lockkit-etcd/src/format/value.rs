@@ -36,10 +36,13 @@ pub(crate) struct ClaimValue<'a> {
 pub(crate) fn decode(value: &[u8]) -> Option<ClaimValue<'_>> {
     let value = std::str::from_utf8(value).ok()?;
     let mut parts = value.splitn(3, ':');
-    let (token, millis, label) = (parts.next()?, parts.next()?, parts.next()?);
+    let token = parts.next()?;
+    let millis = parts.next()?;
+    let label = parts.next()?;
     let token = (token.len() == 32).then(|| token.parse().ok()).flatten()?;
     let valid = !millis.is_empty() && millis.bytes().all(|byte| byte.is_ascii_digit());
-    let (claimed_at, label) = (millis.parse().ok(), Some(label).filter(|label| !label.is_empty()));
+    let claimed_at = millis.parse().ok();
+    let label = Some(label).filter(|label| !label.is_empty());
     valid.then_some(ClaimValue { token, claimed_at, label })
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::Wake;
-use lockkit_core::internal::{Listener, OnDemand};
+use lockkit_core::support::{Listener, OnDemand};
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 

@@ -134,7 +134,8 @@ mod tests {
     }
 
     fn handle(watch: &Watch) -> WatchHandle {
-        let (target, status) = (watch.target.clone(), Arc::clone(&watch.status));
+        let target = watch.target.clone();
+        let status = Arc::clone(&watch.status);
         let (commands, _) = tokio::sync::mpsc::unbounded_channel();
         WatchHandle::new(watch.id, target, status, commands, Arc::default())
     }

@@ -90,7 +90,8 @@ impl Watcher {
         let open = async {
             let connection = &endpoint.connection;
             let connected = connection.client().await.ok()?;
-            let (client, generation) = (connected.client, connected.generation);
+            let client = connected.client;
+            let generation = connected.generation;
             let mut ids = StreamIds::default();
             let mut all = self.watches.values_mut().map(|watch| ids.register(watch));
             let (key, options) = all.next()?;

@@ -533,7 +533,8 @@ mod tests {
     #[test]
     fn retired_lease_is_revoked_after_its_last_claim() {
         let (lease, now) = lease();
-        let (one, two) = (lease.join(now).unwrap(), lease.join(now).unwrap());
+        let one = lease.join(now).unwrap();
+        let two = lease.join(now).unwrap();
         lease.retire();
         drop(one);
         assert!(sleeps_for_a_ttl(&lease));
@@ -590,7 +591,8 @@ mod tests {
         let (lease, now) = lease();
         let woken =
             || async { time::timeout(Duration::ZERO, lease.changed.notified()).await.is_ok() };
-        let (one, two) = (lease.join(now).unwrap(), lease.join(now).unwrap());
+        let one = lease.join(now).unwrap();
+        let two = lease.join(now).unwrap();
         lease.keep_alive_until(now + TTL);
         assert!(woken().await);
         drop(one);

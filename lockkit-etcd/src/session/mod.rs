@@ -106,7 +106,8 @@ impl Leases {
         if ttl == 0 {
             return Err(missing_field("the TTL of a lease").into());
         }
-        let (ttl, quorum) = (Duration::from_secs(ttl), Arc::clone(&self.quorum));
+        let ttl = Duration::from_secs(ttl);
+        let quorum = Arc::clone(&self.quorum);
         let lease = ServerLease::new(granted.value.id(), ttl, granted.sent, quorum);
         let lease_ref = lease.join(BootInstant::now()).ok_or_else(|| {
             Error::unavailable("etcd's lease grant took most of the TTL; increase `ttl`")

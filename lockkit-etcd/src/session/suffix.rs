@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn suffix_that_was_not_recycled_is_never_reused() {
         let pool = KeySuffixPool::new();
-        let (tainted, other) = (pool.take(&base("a/")), pool.take(&base("a/")));
+        let tainted = pool.take(&base("a/"));
+        let other = pool.take(&base("a/"));
         let mut names = vec![tainted.name(), other.name()];
         drop(tainted);
         other.recycle();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use conformance_tests::servers::{Cut, Etcd, Framing, Proxy, Toward};
+use conformance_tests::servers::{Disconnect, Etcd, Framing, Proxy, Toward};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Require};
 use lockkit_etcd::EtcdLock;
 
@@ -24,7 +24,7 @@ fn addresses(hosts: &[Proxy; 3]) -> [SocketAddr; 3] {
 
 fn redirect(host: &Proxy, server: &Etcd) {
     host.set_server(server.address());
-    host.cut(Cut::Reset);
+    host.disconnect(Disconnect::Reset);
 }
 
 /// Acquires and releases a lock until the result of an acquire is `expected`.
@@ -47,7 +47,8 @@ fn is_refusal(error: Option<&Error>) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn separate_clusters_are_refused_until_they_are_one() {
-    let (one, other) = (Etcd::start().unwrap(), Etcd::start().unwrap());
+    let one = Etcd::start().unwrap();
+    let other = Etcd::start().unwrap();
     let second = Proxy::start_framed(other.address(), Framing::Raw).unwrap();
     let lock = client(&[one.address(), second.address()], PARAMS);
     let error = lock.ping().await.expect_err("separate clusters were accepted");
@@ -55,7 +56,7 @@ async fn separate_clusters_are_refused_until_they_are_one() {
     assert!(error.to_string().contains(&second.address().to_string()), "{error}");
     assert!(is_refusal(lock.try_acquire("k").await.as_ref().err()));
     let servers = lock.servers().await.unwrap();
-    assert!(servers[0].dangers.iter().any(|(_, text)| text.contains(SEPARATE)), "{servers:?}");
+    assert!(servers[0].warnings.iter().any(|(_, text)| text.contains(SEPARATE)), "{servers:?}");
 
     // Either cluster may have responded first, so the client may have to follow the other.
     redirect(&second, &one);
@@ -64,7 +65,8 @@ async fn separate_clusters_are_refused_until_they_are_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_pings_finds_separate_clusters() {
-    let (one, other) = (Etcd::start().unwrap(), Etcd::start().unwrap());
+    let one = Etcd::start().unwrap();
+    let other = Etcd::start().unwrap();
     let lock = client(&[one.address(), other.address()], PARAMS);
     acquire_until(&lock, "new claims are refused", is_refusal).await;
 }
@@ -72,7 +74,8 @@ async fn a_client_that_never_pings_finds_separate_clusters() {
 /// For example, a member that lost its data and was started as a new cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_leaves_the_cluster_is_passed_over() {
-    let (cluster, stray) = (Etcd::start().unwrap(), Etcd::start().unwrap());
+    let cluster = Etcd::start().unwrap();
+    let stray = Etcd::start().unwrap();
     for renews_first in [true, false] {
         let hosts = hosts_of(&cluster);
         let lock = client(&addresses(&hosts), PARAMS);
@@ -108,7 +111,8 @@ async fn a_host_that_leaves_the_cluster_is_passed_over() {
 /// For example, after a restore from a snapshot, which one host does not survive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_follows_a_majority_to_a_new_cluster_and_warns() {
-    let (old, new) = (Etcd::start().unwrap(), Etcd::start().unwrap());
+    let old = Etcd::start().unwrap();
+    let new = Etcd::start().unwrap();
     // As `--bump-revision` does, keep the fencing tokens increasing.
     for _ in 0..5 {
         new.put("bump", "", 0).unwrap();

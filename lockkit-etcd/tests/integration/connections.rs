@@ -29,7 +29,7 @@ pub(crate) async fn assert_renewed(guard: &Guard) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_first_host_does_not_prevent_start_up() {
     let (server, proxy) = proxied_server();
-    proxy.swallow(Toward::Both);
+    proxy.blackhole(Toward::Both);
     let hosts = [proxy.address(), server.address()];
     client(&hosts, "").ping().await.unwrap();
     client(&hosts, "").try_acquire("k").await.unwrap().unwrap().release().await.unwrap();
@@ -40,7 +40,7 @@ async fn first_host_without_a_leader_does_not_prevent_start_up() {
     let cluster = EtcdCluster::start().unwrap();
     let leader = cluster.leader().unwrap();
     let isolated = (leader + 1) % cluster.members().len();
-    cluster.cut_off(isolated);
+    cluster.partition(isolated);
     let hosts = [isolated, leader].map(|member| cluster.members()[member].address());
     // The member first lets requests hang, and rejects them once it has noticed the partition.
     client(&hosts, "").ping().await.unwrap();
@@ -70,7 +70,7 @@ async fn a_learner_is_passed_over() {
     let lock = open();
     assert_renewed(&must_acquire(&lock, "k").await).await;
     let status = lock.servers().await.unwrap().remove(0);
-    assert!(status.dangers.iter().any(|(topic, _)| *topic == "role"), "{status:?}");
+    assert!(status.warnings.iter().any(|(topic, _)| *topic == "role"), "{status:?}");
 }
 
 #[test]

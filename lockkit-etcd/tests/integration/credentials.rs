@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use conformance_tests::servers::{Cut, Etcd, EtcdBuilder, Framing, Proxy};
+use conformance_tests::servers::{Disconnect, Etcd, EtcdBuilder, Framing, Proxy};
 use etcd_client::{Client, ConnectOptions, Permission};
 use lockkit_core::{Credentials, DistributedLock, Error, LockExt};
 use lockkit_etcd::EtcdLock;
@@ -29,7 +29,7 @@ async fn check_rotation(server: EtcdBuilder, file: &Path, open: impl Fn(&Proxy) 
         fs::write(file, password).unwrap();
         root(&server).await.user_change_password("app", password).await.unwrap();
         if disconnects {
-            proxy.cut(Cut::Reset);
+            proxy.disconnect(Disconnect::Reset);
         }
         assert_renewed(&guard).await;
         // The caller's connection still has the previous password.
@@ -50,11 +50,13 @@ async fn held_lock_survives_a_new_password_in_the_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn held_lock_survives_a_new_password_from_the_provider() {
     let directory = tempfile::tempdir().unwrap();
-    let (file, key) = (directory.path().join("password"), directory.path().join("key"));
+    let file = directory.path().join("password");
+    let key = directory.path().join("key");
     fs::write(&key, "signing key").unwrap();
     let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
     let open = |proxy: &Proxy| {
-        let (lock, file) = (client(&[proxy.address()], TIMES), file.clone());
+        let lock = client(&[proxy.address()], TIMES);
+        let file = file.clone();
         lock.core().set_credentials_provider(move || {
             let password = fs::read_to_string(&file);
             async move { Ok(Credentials::new("app", password?)) }
@@ -78,7 +80,7 @@ async fn held_lock_survives_a_password_that_is_published_first() {
     fs::write(&file, "second").unwrap();
     // The outage makes the client discard its login.
     proxy.refuse();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     lock.ping().await.unwrap_err();
     proxy.accept().unwrap();
     assert_renewed(&guard).await;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use conformance_tests::servers::{Cut, Etcd, EtcdCluster, Framing, Proxy};
+use conformance_tests::servers::{Disconnect, Etcd, EtcdCluster, Framing, Proxy};
 use lockkit_core::DistributedLock;
 
 use crate::batches::{LIMIT, hold, renew_all};
@@ -31,9 +31,10 @@ async fn a_deposed_leader_cannot_report_the_lease_of_a_batch_as_lost() {
 /// The deposed leader responds that the lease does not exist.
 async fn renew_through_a_leader_that_missed_the_grant(claims: usize) {
     let cluster = EtcdCluster::start().unwrap();
-    let (members, old) = (cluster.members(), cluster.leader().unwrap());
-    members[old].process().stop().unwrap();
-    cluster.cut_off(old);
+    let members = cluster.members();
+    let old = cluster.leader().unwrap();
+    members[old].process().pause().unwrap();
+    cluster.partition(old);
     let new = cluster.wait_for_other_leader(old).unwrap();
     let proxy = Proxy::start_framed(members[new].address(), Framing::Raw).unwrap();
     let lock = client(&[proxy.address(), members[old].address(), members[new].address()], "");
@@ -44,7 +45,7 @@ async fn renew_through_a_leader_that_missed_the_grant(claims: usize) {
 
     // The first keep-alive fails over to the old leader.
     proxy.refuse();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     members[old].process().resume().unwrap();
     assert!(renew_all(&mut holders).await.is_empty(), "the claim was reported as gone");
     // The loss of a lease ends all its claims, and a renewal then moves the key to a new lease.
@@ -60,7 +61,8 @@ async fn outlast_the_last_keep_alive(claims: usize) {
 
 async fn renew_after_the_leader_is_deposed(claims: usize) {
     let cluster = EtcdCluster::start().unwrap();
-    let (members, old) = (cluster.members(), cluster.leader().unwrap());
+    let members = cluster.members();
+    let old = cluster.leader().unwrap();
     let mut addresses: Vec<_> = members.iter().map(Etcd::address).collect();
     addresses.rotate_left(old);
     let lock = client(&addresses, "");
@@ -70,8 +72,8 @@ async fn renew_after_the_leader_is_deposed(claims: usize) {
     outlast_the_last_keep_alive(claims).await;
 
     // While it is paused, the leader cannot notice that it has lost its followers.
-    members[old].process().stop().unwrap();
-    cluster.cut_off(old);
+    members[old].process().pause().unwrap();
+    cluster.partition(old);
     cluster.wait_for_other_leader(old).unwrap();
     // Reads fail over to the majority, but the keep-alive stream stays on the old leader.
     let start = Instant::now();

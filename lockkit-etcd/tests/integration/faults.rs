@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use crate::clients::*;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Data, Etcd, Toward};
-use conformance_tests::{is_on_time, stood_still};
+use conformance_tests::servers::{Data, Disconnect, Etcd, Toward};
+use conformance_tests::{is_on_time, stall_time};
 use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, LossReason, Request};
 use lockkit_etcd::EtcdLock;
 
@@ -98,7 +98,8 @@ async fn releasing_a_permit_wakes_only_the_next_waiter() {
     let lock = client(&[server.address()], RARE_POLLS);
     let two = std::num::NonZeroU32::new(2).unwrap();
     let permit = || long_wait(KEY).permit(two);
-    let (one, other) = (must_acquire(&lock, permit()).await, must_acquire(&lock, permit()).await);
+    let one = must_acquire(&lock, permit()).await;
+    let other = must_acquire(&lock, permit()).await;
     let mut waiters = Vec::new();
     for waiting in 1..=4 {
         waiters.push(tokio::spawn(lock.acquire(permit())));
@@ -124,7 +125,8 @@ async fn releasing_a_permit_wakes_only_the_next_waiter() {
 async fn holder_is_notified_when_its_key_is_deleted() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "ttl=6s");
-    let (guard, other) = (must_acquire(&lock, KEY).await, must_acquire(&lock, "other").await);
+    let guard = must_acquire(&lock, KEY).await;
+    let other = must_acquire(&lock, "other").await;
     let key = server.keys(format!("{PREFIX}{KEY}/")).unwrap().remove(0).key;
     assert!(server.delete(key).unwrap());
     // The first renewal is due after 2 s, and the second after 4 s.
@@ -208,7 +210,7 @@ async fn watch_survives_compaction_and_a_disconnect() {
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
     server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     proxy.refuse();
-    assert!(proxy.cut(Cut::Reset) > 0);
+    assert!(proxy.disconnect(Disconnect::Reset) > 0);
     server.wait_until_watchers(0, TEST_TIMEOUT).unwrap();
     // Compaction removes the revision from which the watch would resume.
     must_acquire(&holder, "other").await.release().await.unwrap();
@@ -232,7 +234,7 @@ async fn client_fails_over_from_an_unresponsive_endpoint() {
     let guard = must_acquire(&lock, KEY).await;
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
     server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
-    proxy.swallow(Toward::Both);
+    proxy.blackhole(Toward::Both);
     for n in 0..20 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
     }
@@ -251,7 +253,7 @@ async fn outage_delays_neither_loss_notification_nor_timeouts() {
     let lock = client(&[proxy.address()], "ttl=3s");
     let guard = must_acquire(&lock, KEY).await;
     let deadline = guard.deadline().unwrap();
-    proxy.swallow(Toward::Both);
+    proxy.blackhole(Toward::Both);
     let start = Instant::now();
     let limit = Duration::from_millis(700);
     let error = lock.acquire(Request::new("b").timeout(limit)).await.unwrap_err();
@@ -263,7 +265,7 @@ async fn outage_delays_neither_loss_notification_nor_timeouts() {
         let lost = lost.await;
         assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
         let late = BootInstant::now().since(deadline);
-        assert!(late < TIMER_SLACK + stood_still(late), "the loss was reported {late:?} late");
+        assert!(late < TIMER_SLACK + stall_time(late), "the loss was reported {late:?} late");
     });
     while BootInstant::now() < deadline {
         let stored = server.keys(format!("{PREFIX}{KEY}/")).unwrap().len() == 1;
@@ -272,7 +274,7 @@ async fn outage_delays_neither_loss_notification_nor_timeouts() {
     }
     notified.await.unwrap();
     proxy.pass(Toward::Both);
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     must_acquire(&lock, long_wait(KEY)).await.release().await.unwrap();
     assert!(lock.close(PROMPTLY * 5).await);
     wait_until_empty(&server).await;
@@ -303,12 +305,14 @@ async fn locks_work_on_an_application_supplied_client() {
     let mut options = lockkit_etcd::EtcdOptions::default();
     options.prefix = PREFIX.to_owned();
     let new = || {
-        let (settings, options) = (lockkit_core::Settings::default(), options.clone());
+        let settings = lockkit_core::Settings::default();
+        let options = options.clone();
         EtcdLock::from_client(own.clone(), settings, options).unwrap()
     };
-    let (lock, twin) = (new(), new());
+    let lock = new();
+    let twin = new();
     lock.ping().await.unwrap();
-    conformance_tests::do_not_nest([&lock, &twin], KEY).await;
+    conformance_tests::assert_not_reentrant([&lock, &twin], KEY).await;
     assert!(twin.close(TEST_TIMEOUT).await);
     drop(twin);
     let guard = must_acquire(&lock, KEY).await;

@@ -123,7 +123,8 @@ async fn retired_lease_is_revoked_after_its_claims_move(path: Path) {
     let lock = fixture.client(path);
     lock.ping().await.unwrap();
     let other = must_acquire(&lock, "other").await;
-    let (fence, old) = (other.fence(), fixture.lease_of_oldest_key());
+    let fence = other.fence();
+    let old = fixture.lease_of_oldest_key();
     // A waiter's key is on the same lease.
     let waiter = tokio::spawn(lock.acquire(Request::new("other").timeout(PROMPTLY * 20)));
     eventually(Strict(TEST_TIMEOUT), "the waiter is queued", || fixture.claims() == 2).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Proxy, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Proxy, Rule, Toward};
 use lockkit_core::{Attempt, Claim, DistributedLock, Key, LockExt, Mode, Stage};
 use lockkit_etcd::EtcdLock;
 use tokio::time::timeout;
@@ -15,7 +15,8 @@ const TTL: Duration = Duration::from_secs(9);
 /// The gRPC frame of a keep-alive request for `lease`, without its length prefix.
 fn keep_alive_request(lease: i64) -> Vec<u8> {
     // Protobuf field 1, as a varint.
-    let (mut bytes, mut rest) = (vec![0x08], lease.cast_unsigned());
+    let mut bytes = vec![0x08];
+    let mut rest = lease.cast_unsigned();
     while rest >= 0x80 {
         bytes.push(rest.to_le_bytes()[0] | 0x80);
         rest >>= 7;
@@ -43,13 +44,15 @@ async fn a_claim_does_not_move_to_a_lease_that_expires_before_its_deadline() {
     tokio::time::sleep(TTL * 2 / 3).await;
     let mut later = lock.contend(Claim::new(Key::new("later").unwrap(), Mode::Exclusive, TTL));
     assert!(matches!(later.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
-    let (old, new) = (lease_of("k0"), lease_of("later"));
+    let old = lease_of("k0");
+    let new = lease_of("later");
     assert_ne!(old, new);
 
     // The old lease now outlasts the new one, which cannot be extended.
     tokio::time::sleep(TTL / 30).await;
     holders[0].renew(LIMIT).await.unwrap();
-    let refused = proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Cut::Reset)));
+    let refused =
+        proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Disconnect::Reset)));
     // Dropping a claim without a release abandons its lease.
     holders.truncate(1);
     holders[0].renew(Duration::from_secs(1)).await.unwrap_err();
@@ -70,7 +73,8 @@ async fn a_stalled_move_leaves_the_claim_on_its_old_lease() {
     let new = lease_of("later");
     assert_ne!(lease_of("held"), new);
 
-    let refused = proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Cut::Reset)));
+    let refused =
+        proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Disconnect::Reset)));
     let lost = timeout(TTL, guard.lost()).await;
     assert!(lost.is_err(), "a stalled move cost the lock: {lost:?}");
     refused.wait(1, LIMIT).unwrap();

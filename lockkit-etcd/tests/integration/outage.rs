@@ -26,7 +26,8 @@ async fn client_uses_little_cpu_while_the_server_is_down() {
     let waiters: Vec<_> = (0..5).map(|_| tokio::spawn(lock.acquire(long_wait()))).collect();
     server.wait_until_watchers(5, Duration::from_secs(20)).unwrap();
     server.process().kill().unwrap();
-    let (before, start) = (Usage::now().unwrap(), Instant::now());
+    let before = Usage::now().unwrap();
+    let start = Instant::now();
     // Long enough for every holder to attempt a renewal.
     tokio::time::sleep(Duration::from_secs(25)).await;
     let used = Usage::now().unwrap().processor - before.processor;

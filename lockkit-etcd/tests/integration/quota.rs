@@ -106,7 +106,8 @@ async fn a_failed_release_does_not_cost_another_lock() {
         let server = start_with_quota();
         let lock = client(&[server.address()], "op_timeout=9s&ttl=60s");
         let mut holders = hold(&lock, 2, LIMIT * 3).await;
-        let (mut job, mut other) = (holders.remove(0), holders.remove(0));
+        let mut job = holders.remove(0);
+        let mut other = holders.remove(0);
         let mut _on_new_lease = None;
         if has_new_lease {
             drop(job);

@@ -19,7 +19,8 @@ fn key(name: &str) -> Key {
 }
 
 async fn list(lock: &EtcdLock, prefix: &str) -> BTreeSet<String> {
-    let (mut names, mut from) = (BTreeSet::new(), None);
+    let mut names = BTreeSet::new();
+    let mut from = None;
     loop {
         let page = lock.list(prefix, from.as_ref()).await.unwrap();
         names.extend(page.keys.iter().map(|key| key.as_str().to_owned()));

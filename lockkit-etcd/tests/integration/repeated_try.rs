@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Etcd, Proxy, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Etcd, Proxy, Rule, Toward};
 use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Request, Stage};
 use lockkit_etcd::EtcdLock;
 
@@ -27,9 +27,9 @@ async fn contender(server: &Etcd, lock: &EtcdLock, mode: Mode) -> (Box<dyn Conte
 
 /// Makes an attempt whose responses are lost.
 async fn attempt_without_response(proxy: &Proxy, contender: &mut Box<dyn Contender>) {
-    proxy.swallow(Toward::Client);
+    proxy.blackhole(Toward::Client);
     contender.attempt(Stage::Try, Duration::from_secs(1)).await.unwrap_err();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Client);
 }
 
@@ -61,7 +61,8 @@ async fn it_finds_the_key_of_the_first_attempt() {
 async fn it_leaves_no_key_if_the_lock_is_busy() {
     for mode in [Mode::Exclusive, ONE_PERMIT] {
         let (server, proxy) = proxied_server();
-        let (lock, rival) = (client(&[proxy.address()], ""), client(&[server.address()], ""));
+        let lock = client(&[proxy.address()], "");
+        let rival = client(&[server.address()], "");
         let (mut contender, _) = contender(&server, &lock, mode).await;
         let request = match mode {
             Mode::Permit { limit } => Request::new("a").permit(limit),
@@ -80,7 +81,8 @@ async fn it_leaves_no_key_if_the_lock_is_busy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_is_not_granted_after_a_delete_with_an_unknown_outcome() {
     let (server, proxy) = proxied_server();
-    let (lock, rival) = (client(&[proxy.address()], ""), client(&[server.address()], ""));
+    let lock = client(&[proxy.address()], "");
+    let rival = client(&[server.address()], "");
     let (mut contender, name) = contender(&server, &lock, Mode::Exclusive).await;
     let guard = must_acquire(&rival, "a").await;
     attempt_without_response(&proxy, &mut contender).await;
@@ -88,7 +90,7 @@ async fn it_is_not_granted_after_a_delete_with_an_unknown_outcome() {
     // A gRPC frame whose only field is the key.
     let len = u8::try_from(name.len()).unwrap();
     let delete = [&[0, 0, 0, 0, len + 2, 0x0A, len], &name[..]].concat();
-    let cut = proxy.rule(Rule::requests(delete).act(Action::Cut(Cut::Reset)));
+    let cut = proxy.rule(Rule::requests(delete).act(Action::Cut(Disconnect::Reset)));
     contender.attempt(Stage::Try, LIMIT).await.unwrap_err();
     assert!(cut.count() > 0, "the attempt failed before the delete");
     proxy.clear_rules();

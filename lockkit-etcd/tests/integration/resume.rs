@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Etcd, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Etcd, Rule, Toward};
 use lockkit_core::{
     Attempt, Claim, Contender, DistributedLock, Key, LockExt, Mode, Released, Renewal, Resumption,
     Stage, Token,
@@ -129,12 +129,13 @@ async fn a_holder_is_found_beyond_the_first_page() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_release_does_not_delete_the_resumed_claim() {
     let (server, proxy) = proxied_server();
-    let (one, two) = (client(&[proxy.address()], ""), client(&[server.address()], ""));
+    let one = client(&[proxy.address()], "");
+    let two = client(&[server.address()], "");
     holding(&one, Mode::Exclusive).await.0.release(LIMIT).await.unwrap();
     let (mut old, from) = contender(&one, Mode::Exclusive);
-    proxy.swallow(Toward::Client);
+    proxy.blackhole(Toward::Client);
     old.attempt(Stage::Try, Duration::from_secs(1)).await.unwrap_err();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Client);
     assert!(matches!(old.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
     detach(&mut old).await;
@@ -149,12 +150,14 @@ async fn a_late_release_does_not_delete_the_resumed_claim() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resume_finds_its_own_token_after_a_lost_response() {
     let (server, proxy) = proxied_server();
-    let (one, two) = (client(&[server.address()], ""), client(&[proxy.address()], ""));
+    let one = client(&[server.address()], "");
+    let two = client(&[proxy.address()], "");
     let (mut old, from) = holding(&one, Mode::Exclusive).await;
     detach(&mut old).await;
     let (mut new, token) = contender(&two, Mode::Exclusive);
-    let cut =
-        proxy.rule(Rule::requests(token.to_string()).act(Action::CutAtAnswer(Cut::Reset)).times(1));
+    let cut = proxy.rule(
+        Rule::requests(token.to_string()).act(Action::CutAtAnswer(Disconnect::Reset)).times(1),
+    );
     // The client may repeat the request by itself.
     let _ = new.resume(&[from], LIMIT).await;
     assert!(cut.count() > 0);

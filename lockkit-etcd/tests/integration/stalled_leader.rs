@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Etcd, Toward};
+use conformance_tests::servers::{Disconnect, Etcd, Toward};
 use lockkit_core::{Attempt, BootInstant, Claim, DistributedLock, Key, LockExt, Mode, Stage, Wake};
 use lockkit_etcd::EtcdLock;
 use lockkit_measure::proxy::{Filter, Item, Policy, Proxy};
@@ -236,7 +236,7 @@ async fn keep_alives_and_watches_leave_a_dead_member() {
         let member = preferred(&lock, &proxies).await;
         if has_crashed {
             member.refuse().unwrap();
-            member.cut(Cut::Reset).unwrap();
+            member.cut(Disconnect::Reset).unwrap();
         } else {
             member.set_policy(Toward::Both, Policy::Hold).unwrap();
         }

@@ -49,7 +49,8 @@ async fn held_lock_survives_a_new_client_certificate() {
     let ca = directory.path().join("server-ca.pem");
     fs::copy(files.authority(), &ca).unwrap();
     let url = format!("{}?{TIMES}&tls_ca={}&{}", server.address(), ca.display(), identity(files));
-    let (holder, idle) = (open(&url), open(&url));
+    let holder = open(&url);
+    let idle = open(&url);
     let next = Certificates::make(directory.path()).unwrap();
     must_acquire(&idle, "other").await.release().await.unwrap();
     let guard = must_acquire(&holder, "held").await;

@@ -21,7 +21,8 @@ async fn a_leader_without_followers_extends_no_claim() {
     let claim = || Claim::new(Key::new("detached").unwrap(), Mode::Exclusive, TTL);
     let first = claim();
     let tokens = [first.token];
-    let (mut detached, mut resuming) = (lock.contend(first), lock.contend(claim()));
+    let mut detached = lock.contend(first);
+    let mut resuming = lock.contend(claim());
     assert!(matches!(detached.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
     detached.linger(TTL, LIMIT).await.unwrap();
 

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use http::Method;
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use lockkit_core::{Deadline, Key, Result, Server, Token};
 use serde_json::json;
 
@@ -65,7 +65,8 @@ pub(super) async fn ping(shared: &Shared, deadline: Deadline) -> Result<()> {
 }
 
 pub(super) async fn describe(shared: &Shared, deadline: Deadline) -> Result<Server> {
-    let (client, namespace) = (&shared.leases.client, &shared.leases.namespace);
+    let client = &shared.leases.client;
+    let namespace = &shared.leases.namespace;
     let mut server = Server::new(client.name());
     let sent = SystemTime::now();
     let (version, time) = client.call(Method::GET, "/version", None, budget(deadline)).await?;
@@ -94,7 +95,7 @@ pub(super) async fn describe(shared: &Shared, deadline: Deadline) -> Result<Serv
     }
     if is_complete {
         let text = format!("the user has all required verbs on Leases in `{namespace}`");
-        server.facts.push(("permissions", text));
+        server.details.push(("permissions", text));
     }
     Ok(server)
 }

@@ -138,7 +138,8 @@ impl Connector {
     }
 
     async fn replace_credentials(&self) -> Result<(), BoxError> {
-        let (mut source, core) = (self.source.clone(), self.core.clone());
+        let mut source = self.source.clone();
+        let core = self.core.clone();
         let load = tokio::task::spawn_blocking(move || Credentials::load(&mut source, &core));
         let credentials = load.await??;
         new_pool(&credentials, &self.core)?;

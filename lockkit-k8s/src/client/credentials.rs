@@ -10,8 +10,8 @@ use k8s_openapi::ByteString;
 use kube::client::ConfigExt;
 use kube::client::middleware::AuthLayer;
 use kube::config::AuthInfo;
-use lockkit_core::internal::MAX_FILE_MIB;
-use lockkit_core::internal::tls::{check_certificate_version, client_config, provider};
+use lockkit_core::support::MAX_FILE_MIB;
+use lockkit_core::support::tls::{check_certificate_version, client_config, provider};
 use lockkit_core::url::TlsPem;
 use lockkit_core::{BootInstant, Core, Error, Result};
 use rustls::ClientConfig;
@@ -161,6 +161,6 @@ fn load_pem(base64: Option<&str>, path: Option<&str>) -> Result<Option<Vec<u8>>>
 }
 
 fn read_file(path: &str) -> Result<Vec<u8>> {
-    lockkit_core::internal::read_file(Path::new(path), MAX_FILE_MIB)
+    lockkit_core::support::read_file(Path::new(path), MAX_FILE_MIB)
         .map_err(|e| Error::configuration(format!("cannot read `{path}`: {e}")))
 }

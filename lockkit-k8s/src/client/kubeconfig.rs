@@ -5,9 +5,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kube::config::{Kubeconfig, KubeconfigError};
-use lockkit_core::internal::check_file_size;
-use lockkit_core::support::redact;
-use lockkit_core::url::shown;
+use lockkit_core::support::{check_file_size, redact};
+use lockkit_core::url::redact_input;
 use lockkit_core::{Error, Result};
 
 use crate::config::Source;
@@ -73,7 +72,7 @@ fn describe(error: KubeconfigError) -> Error {
         KubeconfigError::ReadConfig(error, path) => format!(
             "cannot read the kubeconfig `{}`: {error}; outside a pod, set `KUBECONFIG` or the URL \
              parameter `kubeconfig` to its path",
-            shown(&path.to_string_lossy())
+            redact_input(&path.to_string_lossy())
         ),
         error => format!("invalid kubeconfig: {}", redact(&error.to_string())),
     })

@@ -19,7 +19,7 @@ use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::client::Body;
 use lockkit_core::support::{Mutex, race};
-use lockkit_core::{BootInstant, Core, Deadline, Priority, Reading};
+use lockkit_core::{BootInstant, ClockSample, Core, Deadline, Priority};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -75,10 +75,10 @@ pub(crate) struct ResponseTime {
 
 impl ResponseTime {
     /// Returns the sample of the server's clock, for a request that was `sent` at that local time.
-    pub(crate) fn reading(self, sent: SystemTime) -> Option<Reading> {
+    pub(crate) fn reading(self, sent: SystemTime) -> Option<ClockSample> {
         // `Date` is rounded down to a whole second.
         let micros = u64::try_from(self.date?).ok()?.checked_mul(1_000_000)?;
-        let mut reading = Reading::of_micros(micros.saturating_add(500_000), sent)?;
+        let mut reading = ClockSample::of_micros(micros.saturating_add(500_000), sent)?;
         reading.within += Duration::from_millis(500);
         Some(reading)
     }
@@ -179,7 +179,8 @@ impl Client {
     }
 
     async fn send(&self, call: &Call<'_>, budget: Budget) -> K8sResult<Reply> {
-        let (mut has_reloaded, mut is_ready) = (false, false);
+        let mut has_reloaded = false;
+        let mut is_ready = false;
         loop {
             let token = self.connector().and_then(Connector::token);
             let error = match self.send_once(call, token.as_ref(), budget).await {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use k8s_openapi::jiff::Timestamp;
 use kube::config::{ExecConfig, ExecInteractiveMode};
-use lockkit_core::internal::rounded;
+use lockkit_core::support::rounded;
 use lockkit_core::{Error, Result};
 use serde_json::{Value, json};
 

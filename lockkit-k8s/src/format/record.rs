@@ -149,7 +149,8 @@ impl Record {
 
     /// Returns this Lease as `claim` writes it at the time `now`.
     pub(crate) fn with_claim(&self, claim: &StoredClaim, now: Timestamp) -> Self {
-        let (identity, now) = (format!("{IDENTITY_PREFIX}{}", claim.token), format!("{now:.6}"));
+        let identity = format!("{IDENTITY_PREFIX}{}", claim.token);
+        let now = format!("{now:.6}");
         let millis = u64::try_from(claim.ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let mut next = self.edit();
         let spec = &mut next.0["spec"];
@@ -206,7 +207,8 @@ mod tests {
 
     fn held() -> Record {
         let stored = json!({ "metadata": { "name": "a", "uid": "u", "resourceVersion": "7" } });
-        let (token, ttl) = (TOKEN.parse().unwrap(), Duration::from_micros(1_500_001));
+        let token = TOKEN.parse().unwrap();
+        let ttl = Duration::from_micros(1_500_001);
         let claim = StoredClaim { token, ttl, fence: None, label: Some("l".into()) };
         Record::parse(stored).unwrap().with_claim(&claim, Timestamp::UNIX_EPOCH)
     }

@@ -42,7 +42,8 @@ impl Scope {
 
     /// Fails if a raw name is invalid.
     pub(crate) fn name(&self, key: &Key) -> Result<String> {
-        let (kind, prefix) = (self.kind, self.prefix.as_str());
+        let kind = self.kind;
+        let prefix = self.prefix.as_str();
         let name = [prefix, key.as_str()].concat();
         if !self.is_raw() {
             // The length makes the input of the hash unambiguous.
@@ -182,7 +183,8 @@ mod tests {
         fn every_key_has_a_valid_name_and_round_trips(
             prefix in ".{0,32}", key in "(?s).{1,128}|[a-]{40,512}",
         ) {
-            let (scope, key) = (scope(0, &prefix), Key::new(key).unwrap());
+            let scope = scope(0, &prefix);
+            let key = Key::new(key).unwrap();
             let name = scope.name(&key).unwrap();
             prop_assert!(name.len() <= MAX_NAME_BYTES && name.split('.').all(is_dns_label));
             prop_assert_eq!(scope.key(&scope.new_record(&key, &name)), Some(key));

@@ -14,8 +14,8 @@ use crate::fixture::*;
 async fn an_elector_outwaits_two_renewals_within_a_second() {
     let (namespace, user) = namespace();
     let lock = client(&user, "names=raw");
-    let (mut placeholder, mut holder) =
-        (contender(&lock, "a", LONG), contender(&lock, "a", Duration::from_secs(2)));
+    let mut placeholder = contender(&lock, "a", LONG);
+    let mut holder = contender(&lock, "a", Duration::from_secs(2));
     grant(&mut placeholder).await;
     let _elector = namespace.elector("a", Duration::from_secs(60)).unwrap();
     let ticket = vec![lock.inspect(&key("a")).await.unwrap().unwrap().token.unwrap()];

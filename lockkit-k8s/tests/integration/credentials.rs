@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Kubernetes};
+use conformance_tests::servers::{Disconnect, Kubernetes};
 use conformance_tests::tls_checks::check_rewritten_files;
 use k8s_openapi::ByteString;
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
@@ -18,8 +18,8 @@ async fn a_lock_survives_the_rotation_of_its_token() {
     let (namespace, user) = namespace();
     let mut holder = contender(&client(&user, ""), "a", LONG);
     grant(&mut holder).await;
-    let (directory, old_token) =
-        (tempfile::tempdir().unwrap(), fs::read_to_string(user.token_file()));
+    let directory = tempfile::tempdir().unwrap();
+    let old_token = fs::read_to_string(user.token_file());
     let stale = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
         config["users"][0]["user"] = json!({ "token": old_token.unwrap() });
     });
@@ -37,8 +37,8 @@ async fn a_lock_survives_the_rotation_of_its_token() {
 #[tokio::test]
 async fn an_empty_token_file_does_not_replace_the_token() {
     let (namespace, user) = namespace();
-    let (token, proxy) =
-        (fs::read_to_string(user.token_file()), namespace.server().proxy().unwrap());
+    let token = fs::read_to_string(user.token_file());
+    let proxy = namespace.server().proxy().unwrap();
     fs::write(user.token_file(), token.unwrap() + "\n").unwrap();
     let lock = open(&url(&user.kubeconfig_via(proxy.address()).unwrap(), "")).unwrap();
     fs::write(user.token_file(), "").unwrap();
@@ -54,14 +54,15 @@ async fn an_empty_token_file_does_not_replace_the_token() {
 
 #[tokio::test]
 async fn a_client_never_moves_to_another_server() {
-    let ((namespace, user), directory) = (namespace(), tempfile::tempdir().unwrap());
+    let (namespace, user) = namespace();
+    let directory = tempfile::tempdir().unwrap();
     let proxy = namespace.server().proxy().unwrap();
     let path =
         edit_kubeconfig(&user.kubeconfig_via(proxy.address()).unwrap(), directory.path(), |_| {});
     let lock = open(&url(&path, "")).unwrap();
     edit_kubeconfig(&user.kubeconfig(), directory.path(), |_| {});
     proxy.refuse();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     eventually(Strict(LIMIT), "a warning", async || {
         lock.ping().await.unwrap_err();
         has_warning(&lock, "another server")
@@ -71,7 +72,8 @@ async fn a_client_never_moves_to_another_server() {
 
 #[tokio::test]
 async fn a_credential_plugin_supplies_the_token() {
-    let ((_namespace, user), directory) = (namespace(), tempfile::tempdir().unwrap());
+    let (_namespace, user) = namespace();
+    let directory = tempfile::tempdir().unwrap();
     let with_plugin = |script: &str| {
         let path = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
             config["users"][0]["user"] = json!({ "exec": {
@@ -92,7 +94,8 @@ async fn a_credential_plugin_supplies_the_token() {
 
 #[tokio::test]
 async fn the_last_valid_certificates_are_kept() {
-    let (server, directory) = (Kubernetes::shared().unwrap(), tempfile::tempdir().unwrap());
+    let server = Kubernetes::shared().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     check_rewritten_files(server.address(), server.certificates(), |address, files| {
         let (certificate, key) = files.client();
         let directory = directory.path().join(address.port().to_string());
@@ -112,7 +115,8 @@ async fn the_last_valid_certificates_are_kept() {
 
 #[tokio::test]
 async fn embedded_certificates_identify_both_sides() {
-    let (server, directory) = (Kubernetes::shared().unwrap(), tempfile::tempdir().unwrap());
+    let server = Kubernetes::shared().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let embed = |path: PathBuf| ByteString(fs::read(path).unwrap());
     let (certificate, private_key) = server.certificates().client();
     let connect = async |name: &str| {

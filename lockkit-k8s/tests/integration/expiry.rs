@@ -89,8 +89,8 @@ async fn without_managed_fields_only_an_observer_takes_over() {
 #[tokio::test]
 async fn a_renewal_restarts_the_observation() {
     let (_namespace, user) = namespace();
-    let (mut holder, rival) =
-        (contender(&client(&user, ""), "a", TTL * 3), client(&user, "clock_skew=1h"));
+    let mut holder = contender(&client(&user, ""), "a", TTL * 3);
+    let rival = client(&user, "clock_skew=1h");
     grant(&mut holder).await;
     rival.inspect(&key("a")).await.unwrap();
     tokio::time::sleep(TTL / 2).await;

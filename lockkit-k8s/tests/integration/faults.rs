@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Data, KubeNamespace, KubeUser, Kubernetes, Stale, Toward};
+use conformance_tests::servers::{
+    Data, Disconnect, KubeNamespace, KubeUser, Kubernetes, Stale, Toward,
+};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Request};
 use serde_json::json;
 
@@ -30,7 +32,8 @@ async fn a_release_notifies_a_waiter() {
 async fn a_throttled_client_waits_for_retry_after() {
     const FLOW_CONTROL: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
     let (namespace, user) = namespace();
-    let (admin, name) = (namespace.server().admin(), namespace.name());
+    let admin = namespace.server().admin();
+    let name = namespace.name();
     let limited = json!({
         "nominalConcurrencyShares": 0, "borrowingLimitPercent": 0,
         "limitResponse": { "type": "Reject" },
@@ -85,7 +88,8 @@ struct Occupant(#[expect(dead_code, reason = "killed on drop")] tokio::process::
 
 impl Occupant {
     async fn start(namespace: &KubeNamespace<'_>, user: &KubeUser<'_>) -> Self {
-        let (server, token) = (namespace.server(), std::fs::read_to_string(user.token_file()));
+        let server = namespace.server();
+        let token = std::fs::read_to_string(user.token_file());
         let before = count_requests(user, "update");
         let curl = tokio::process::Command::new("curl")
             .args(["--disable", "--silent", "--noproxy", "*", "--http1.1", "--upload-file", "-"])
@@ -111,7 +115,8 @@ async fn a_request_on_a_dead_connection_is_repeated_and_the_idle_ones_are_replac
     let proxy = namespace.server().proxy().unwrap();
     let lock = open(&url(&user.kubeconfig_via(proxy.address()).unwrap(), "")).unwrap();
     let mut holder = contender(&lock, "a", LONG);
-    let (a, b) = (key("x"), key("y"));
+    let a = key("x");
+    let b = key("y");
     tokio::try_join!(lock.inspect(&a), lock.inspect(&b), lock.ping()).unwrap();
     grant(&mut holder).await;
     // Waits for the sweep, whose response would count as a sign of life.
@@ -151,8 +156,10 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
         .arg("--runtime-config=coordination.k8s.io/v1beta1=true")
         .start()
         .unwrap();
-    let (namespace, proxy) = (server.namespace().unwrap(), server.proxy().unwrap());
-    let (user, other) = (namespace.user(&["*"]).unwrap(), namespace.user(&["*"]).unwrap());
+    let namespace = server.namespace().unwrap();
+    let proxy = server.proxy().unwrap();
+    let user = namespace.user(&["*"]).unwrap();
+    let other = namespace.user(&["*"]).unwrap();
     let lock = client(&user, "");
     let rival = open(&url(&other.kubeconfig_via(proxy.address()).unwrap(), NO_POLLING)).unwrap();
 
@@ -164,7 +171,7 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
     guard.release().await.unwrap();
     lock.acquire("b").await.unwrap().release().await.unwrap();
     server.etcd().compact().unwrap();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Both);
     let guard = waiter.await.unwrap().unwrap();
 
@@ -177,8 +184,8 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
         { "kind": "ServiceAccount", "name": other.name(), "namespace": namespace.name() },
     ] });
     server.admin().call("PATCH", &format!("{bindings}/{}", other.name()), Some(&subjects)).unwrap();
-    let (directory, (certificate, private_key)) =
-        (tempfile::tempdir().unwrap(), server.certificates().client());
+    let directory = tempfile::tempdir().unwrap();
+    let (certificate, private_key) = server.certificates().client();
     let path = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
         config["users"][0]["user"] =
             json!({ "client-certificate": certificate, "client-key": private_key });

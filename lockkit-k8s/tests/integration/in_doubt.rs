@@ -44,13 +44,15 @@ impl Tap {
         });
         let shared = Arc::clone(&tap);
         let service = tower::service_fn(move |request| Arc::clone(&shared).forward(request));
-        let (client, mut settings) = (kube::Client::new(service, namespace), Settings::default());
+        let client = kube::Client::new(service, namespace);
+        let mut settings = Settings::default();
         settings.op_timeout = Some(settings.ttl);
         (K8sLock::from_client(client, settings, K8sOptions::default()).unwrap(), tap)
     }
 
     async fn forward(self: Arc<Self>, request: Request<Body>) -> io::Result<Response<Body>> {
-        let (method, path) = (request.method().to_string(), request.uri().to_string());
+        let method = request.method().to_string();
+        let path = request.uri().to_string();
         let body = request.into_body().collect_bytes().await.unwrap();
         let body: Option<Value> = serde_json::from_slice(&body).ok();
         let fault = body.as_ref().and_then(|body| {

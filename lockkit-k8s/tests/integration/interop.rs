@@ -104,12 +104,13 @@ async fn lockkit_waits_while_the_elector_renews_and_takes_over_when_it_is_paused
     let election = Election::new();
     let elector = election.elector(SHORT);
     wait_until_leading(&elector);
-    let (lock, identity) = (election.client(), election.identity());
+    let lock = election.client();
+    let identity = election.identity();
     let waiter = tokio::spawn(async move { acquire(&lock, LONG).await });
     tokio::time::sleep(SHORT * 2).await;
     assert!(!waiter.is_finished() && election.identity() == identity);
 
-    elector.stop().unwrap();
+    elector.pause().unwrap();
     let lease = election.namespace.lease(KEY).unwrap().unwrap();
     let renewed: k8s_openapi::jiff::Timestamp =
         lease["spec"]["renewTime"].as_str().unwrap().parse().unwrap();

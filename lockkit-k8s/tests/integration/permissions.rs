@@ -23,7 +23,7 @@ async fn client_without(user: &KubeUser<'_>, missing: &str) -> K8sLock {
     let verbs: Vec<_> = verbs.iter().map(String::as_str).filter(|verb| *verb != missing).collect();
     user.set_verbs(&verbs).unwrap();
     let lock = client(user, "");
-    let warnings = lock.servers().await.unwrap().remove(0).dangers;
+    let warnings = lock.servers().await.unwrap().remove(0).warnings;
     assert_eq!(warnings.len(), usize::from(!missing.is_empty()), "{warnings:?}");
     assert!(
         warnings.iter().all(|(_, text)| text.contains(&format!("`{missing}`"))),
@@ -127,8 +127,8 @@ async fn a_full_quota_rejects_only_new_keys() {
     grant(&mut holder).await;
     // No controller runs, so the test also writes the status.
     let path = format!("/api/v1/namespaces/{}/resourcequotas", namespace.name());
-    let (admin, one) =
-        (namespace.server().admin(), json!({ "count/leases.coordination.k8s.io": "1" }));
+    let admin = namespace.server().admin();
+    let one = json!({ "count/leases.coordination.k8s.io": "1" });
     let quota = json!({ "metadata": { "name": "q" }, "spec": { "hard": one } });
     admin.call("POST", &path, Some(&quota)).unwrap();
     let status = json!({ "status": { "hard": one, "used": one } });

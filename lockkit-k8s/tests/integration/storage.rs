@@ -40,7 +40,8 @@ async fn released_keys_leave_no_leases() {
 #[tokio::test]
 async fn a_short_lived_client_deletes_expired_leases_and_nothing_else() {
     let (namespace, user) = namespace();
-    let (lock, brief) = (client(&user, ""), Duration::from_secs(1));
+    let lock = client(&user, "");
+    let brief = Duration::from_secs(1);
     let held = lock.acquire("held").await.unwrap();
     lock.raise_watermark(&key("mark"), 7).await.unwrap();
     namespace.put_lease(&foreign_lease("foreign", 1, "2001-01-01T00:00:00.000000Z")).unwrap();
@@ -62,7 +63,8 @@ async fn a_short_lived_client_deletes_expired_leases_and_nothing_else() {
 #[tokio::test]
 async fn fencing_tokens_increase_across_deletions() {
     let (namespace, user) = namespace();
-    let (lock, mut last) = (client(&user, ""), 0);
+    let lock = client(&user, "");
+    let mut last = 0;
     for round in 0..6 {
         let mut holder = contender(&lock, "a", LONG);
         let (fence, _) = grant(&mut holder).await;

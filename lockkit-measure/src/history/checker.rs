@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockkit_core::{BootInstant, Mode};
 
-use super::record::{Hold, Outcome, Pass, Stall};
+use super::record::{Hold, LockCycle, Outcome, Stall};
 
 /// The configuration of a run and the faults injected into it. The checker uses them to distinguish
 /// violations from expected effects. Each pair of instants is a start and an end.
@@ -47,26 +47,25 @@ pub struct RunContext {
 }
 
 /// A violation of a lock guarantee.
-#[doc(alias = "Violation")]
 #[derive(Debug, Clone)]
-pub enum Broken {
+pub enum Violation {
     /// Two incompatible claims were held at the same time, or the permit limit was exceeded.
-    Overlap(Pass, Pass),
+    Overlap(LockCycle, LockCycle),
     /// A later grant did not get a higher fencing token.
-    Fence(Pass, Pass),
+    Fence(LockCycle, LockCycle),
     /// A claim disappeared from the store before its deadline, although no fault revoked it.
-    Vanished(Pass),
+    Vanished(LockCycle),
     /// A holder still considered its claim held more than one TTL after it was revoked.
-    Untold(Pass),
+    Untold(LockCycle),
     /// An acquire overran its timeout, plus a tolerance, by the given duration.
-    Late(Pass, Duration),
+    Late(LockCycle, Duration),
     /// The store was unavailable or refused, or a claim expired, although no fault was active or recent.
-    Unexplained(Pass),
+    Unexplained(LockCycle),
     /// An acquire timed out, although the key had had no holder for the given duration.
-    Stuck(Pass, Duration),
+    Stuck(LockCycle, Duration),
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Overlap(one, other) => write!(f, "overlapping holders:\n  {one:?}\n  {other:?}"),
@@ -106,7 +105,7 @@ const FAULT_ONLY_REASONS: [&str; 3] = ["expired", "unavailable", "configuration"
 
 /// A grant, with the interval in which no incompatible claim may be held.
 struct HeldInterval<'a> {
-    pass: &'a Pass,
+    pass: &'a LockCycle,
     fence: Option<u64>,
     from: BootInstant,
     until: BootInstant,
@@ -119,29 +118,29 @@ impl HeldInterval<'_> {
 }
 
 /// Returns all violations in `passes`.
-pub fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
+pub fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut keys: BTreeMap<&str, Vec<HeldInterval<'_>>> = BTreeMap::new();
     let mut fences = HashSet::new();
     for pass in passes {
         violations.extend(
-            context.timeout_overrun(pass).map(|overrun| Broken::Late(pass.clone(), overrun)),
+            context.timeout_overrun(pass).map(|overrun| Violation::Late(pass.clone(), overrun)),
         );
         if context.is_unexplained(pass) {
-            violations.push(Broken::Unexplained(pass.clone()));
+            violations.push(Violation::Unexplained(pass.clone()));
         }
         let grants = keys.entry(&pass.key).or_default();
         let Some(hold) = pass.hold() else { continue };
-        let fence_scope = |pass: &Pass| (!context.global_fences).then(|| pass.key.clone());
+        let fence_scope = |pass: &LockCycle| (!context.global_fences).then(|| pass.key.clone());
         if hold.fence.is_some() && !fences.insert((fence_scope(pass), hold.fence)) {
-            let same = |other: &&Pass| {
+            let same = |other: &&LockCycle| {
                 fence_scope(other) == fence_scope(pass)
                     && other.hold().is_some_and(|h| h.fence == hold.fence)
             };
             let first = passes.iter().find(same).unwrap_or(pass);
-            violations.push(Broken::Fence(first.clone(), pass.clone()));
+            violations.push(Violation::Fence(first.clone(), pass.clone()));
         }
-        let Some((from, mut until)) = hold.believed else { continue };
+        let Some((from, mut until)) = hold.held_interval else { continue };
         if let Some((reported_at, by_store)) = RunContext::possible_loss(hold) {
             match context.find_revocation(pass, until, reported_at) {
                 Revocation::At(since) => until = until.min(since),
@@ -149,8 +148,8 @@ pub fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
                 // The store did not report a loss, so the claim may have been intact.
                 _ if !by_store => {}
                 Revocation::Never if context.may_be_from_stale_server(hold, reported_at) => {}
-                Revocation::ReportedLate => violations.push(Broken::Untold(pass.clone())),
-                Revocation::Never => violations.push(Broken::Vanished(pass.clone())),
+                Revocation::ReportedLate => violations.push(Violation::Untold(pass.clone())),
+                Revocation::Never => violations.push(Violation::Vanished(pass.clone())),
             }
         }
         if let Some(since) = context.revoked_after_last_request(pass, hold) {
@@ -183,7 +182,7 @@ pub fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
 
 /// Counts the overlaps that are allowed only because they happened during a fault that the backend
 /// declares as an exception to mutual exclusion.
-pub fn count_declared_overlaps(passes: &[Pass], context: &RunContext) -> usize {
+pub fn count_declared_overlaps(passes: &[LockCycle], context: &RunContext) -> usize {
     let strict = RunContext {
         revocations: Vec::new(),
         closed_sessions: Vec::new(),
@@ -194,21 +193,21 @@ pub fn count_declared_overlaps(passes: &[Pass], context: &RunContext) -> usize {
     };
     let overlaps = |context| {
         let violations = check(passes, context);
-        violations.iter().filter(|violation| matches!(violation, Broken::Overlap(..))).count()
+        violations.iter().filter(|violation| matches!(violation, Violation::Overlap(..))).count()
     };
     overlaps(&strict).saturating_sub(overlaps(context))
 }
 
 /// Checks each grant for overlap with two earlier grants: the reader and the writer whose holds
 /// ended last. `grants` must be sorted by start.
-fn check_exclusion(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
-    let (mut reader, mut writer): (Option<&HeldInterval<'_>>, Option<&HeldInterval<'_>>) =
-        (None, None);
+fn check_exclusion(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
+    let mut reader: Option<&HeldInterval<'_>> = None;
+    let mut writer: Option<&HeldInterval<'_>> = None;
     for grant in grants {
         let conflicting = if grant.is_shared() { [writer, None] } else { [writer, reader] };
         for before in conflicting.into_iter().flatten() {
             if grant.from < before.until {
-                violations.push(Broken::Overlap(before.pass.clone(), grant.pass.clone()));
+                violations.push(Violation::Overlap(before.pass.clone(), grant.pass.clone()));
             }
         }
         let longest = if grant.is_shared() { &mut reader } else { &mut writer };
@@ -219,12 +218,12 @@ fn check_exclusion(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
 }
 
 /// Checks that at most `limit` permits were held at a time.
-fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mut Vec<Broken>) {
+fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mut Vec<Violation>) {
     let mut holders: Vec<&HeldInterval<'_>> = Vec::new();
     for grant in grants {
         holders.retain(|before| grant.from < before.until);
         if let Some(oldest) = holders.first().filter(|_| holders.len() >= limit) {
-            violations.push(Broken::Overlap(oldest.pass.clone(), grant.pass.clone()));
+            violations.push(Violation::Overlap(oldest.pass.clone(), grant.pass.clone()));
         }
         holders.push(grant);
     }
@@ -232,35 +231,37 @@ fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mu
 
 /// Checks that a permit requested after another was granted has a higher fencing token. Concurrent
 /// acquires may get their fencing tokens in any order.
-fn check_permit_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
+fn check_permit_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
     let (mut by_start, mut by_end): (Vec<_>, Vec<_>) =
         grants.iter().map(|grant| (grant, grant)).unzip();
-    by_start.sort_by_key(|grant| grant.pass.asked);
+    by_start.sort_by_key(|grant| grant.pass.requested_at);
     by_end.sort_by_key(|grant| grant.pass.ended);
     let mut by_end = by_end.into_iter().peekable();
     let mut highest: Option<&HeldInterval<'_>> = None;
     for grant in by_start {
-        while let Some(before) = by_end.next_if(|before| before.pass.ended < grant.pass.asked) {
+        while let Some(before) =
+            by_end.next_if(|before| before.pass.ended < grant.pass.requested_at)
+        {
             if highest.is_none_or(|highest| highest.fence < before.fence) {
                 highest = Some(before);
             }
         }
         if let Some(before) = highest.filter(|b| grant.fence.is_some() && grant.fence <= b.fence) {
-            violations.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
+            violations.push(Violation::Fence(before.pass.clone(), grant.pass.clone()));
         }
     }
 }
 
 /// Checks that fencing tokens increase. Readers are only compared with writers, because concurrent
 /// readers may get their fencing tokens in any order.
-fn check_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
-    let (mut reader, mut writer): (Option<&HeldInterval<'_>>, Option<&HeldInterval<'_>>) =
-        (None, None);
+fn check_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
+    let mut reader: Option<&HeldInterval<'_>> = None;
+    let mut writer: Option<&HeldInterval<'_>> = None;
     for grant in grants {
         let before = if grant.is_shared() { [writer, None] } else { [writer, reader] };
         for before in before.into_iter().flatten() {
             if grant.fence.is_some() && grant.fence <= before.fence {
-                violations.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
+                violations.push(Violation::Fence(before.pass.clone(), grant.pass.clone()));
             }
         }
         let highest = if grant.is_shared() { &mut reader } else { &mut writer };
@@ -295,12 +296,15 @@ impl RunContext {
         self.ttl.saturating_mul(2).saturating_add(SLACK)
     }
 
-    fn is_volatile(&self, pass: &Pass) -> bool {
+    fn is_volatile(&self, pass: &LockCycle) -> bool {
         self.volatile.is_some_and(|volatile| volatile(&pass.key))
     }
 
     /// The faults after which another client may hold the key before the holder of `pass` is notified.
-    fn uncovered_losses(&self, pass: &Pass) -> impl Iterator<Item = (BootInstant, BootInstant)> {
+    fn uncovered_losses(
+        &self,
+        pass: &LockCycle,
+    ) -> impl Iterator<Item = (BootInstant, BootInstant)> {
         let ended = if self.is_volatile(pass) { &self.volatile_losses[..] } else { &[] };
         let closed = self.closed_sessions.iter().filter(|closed| closed.process == pass.process);
         let unverified =
@@ -311,10 +315,14 @@ impl RunContext {
 
     /// Whether the holder of `pass` was cut off or stalled for half of a short grace period, between the
     /// start of the fault and the end of that period. It needs the other half to reconnect.
-    fn misses_grace_period(&self, pass: &Pass, (since, end): (BootInstant, BootInstant)) -> bool {
+    fn misses_grace_period(
+        &self,
+        pass: &LockCycle,
+        (since, end): (BootInstant, BootInstant),
+    ) -> bool {
         let Some(period) = self.short_grace_period else { return false };
-        let held = pass.hold().and_then(|hold| hold.believed);
-        if pass.asked > end || held.is_none_or(|(_, until)| until < since) {
+        let held = pass.hold().and_then(|hold| hold.held_interval);
+        if pass.requested_at > end || held.is_none_or(|(_, until)| until < since) {
             return false;
         }
 
@@ -331,12 +339,13 @@ impl RunContext {
     /// capabilities allow that delay, up to one TTL.
     fn find_revocation(
         &self,
-        pass: &Pass,
+        pass: &LockCycle,
         until: BootInstant,
         reported_at: BootInstant,
     ) -> Revocation {
-        let is_candidate =
-            |(since, end): &(BootInstant, BootInstant)| pass.asked <= *end && *since <= reported_at;
+        let is_candidate = |(since, end): &(BootInstant, BootInstant)| {
+            pass.requested_at <= *end && *since <= reported_at
+        };
         let is_in_time = |(_, end): &(BootInstant, BootInstant)| until <= *end + self.ttl;
         let uncovered = || self.uncovered_losses(pass).filter(is_candidate);
         let covered = || self.covered_losses.iter().copied().filter(is_candidate);
@@ -353,14 +362,14 @@ impl RunContext {
     /// than a sixth of the TTL. It counts from the release, or from the renewal that is due after a third.
     fn may_be_from_stale_server(&self, hold: &Hold, reported_at: BootInstant) -> bool {
         let renewed_at = hold.deadline - self.ttl * 2 / 3;
-        let asked_at = hold.believed.map_or(renewed_at, |(_, until)| until.min(renewed_at));
+        let asked_at = hold.held_interval.map_or(renewed_at, |(_, until)| until.min(renewed_at));
         reported_at.since(asked_at) >= self.ttl / 6
             && self.stale_servers.iter().any(|(since, end)| (since..=end).contains(&&reported_at))
     }
 
     /// When claims were first revoked after the holder's last acknowledged acquire or renewal. It may
     /// never detect such a loss, because a retried release treats a missing claim as released.
-    fn revoked_after_last_request(&self, pass: &Pass, hold: &Hold) -> Option<BootInstant> {
+    fn revoked_after_last_request(&self, pass: &LockCycle, hold: &Hold) -> Option<BootInstant> {
         // The deadline counts from the time when the request was sent.
         let sent = hold.deadline - self.ttl;
         self.uncovered_losses(pass).filter(|(_, end)| sent <= *end).map(|(since, _)| since).min()
@@ -368,19 +377,19 @@ impl RunContext {
 
     /// Whether both claims of a violation were active during the same split brain. Each side may
     /// then grant the key and issue its own fencing tokens, as the backend declares.
-    fn is_during_split_brain(&self, violation: &Broken) -> bool {
-        let (Broken::Overlap(one, other) | Broken::Fence(one, other)) = violation else {
+    fn is_during_split_brain(&self, violation: &Violation) -> bool {
+        let (Violation::Overlap(one, other) | Violation::Fence(one, other)) = violation else {
             return false;
         };
-        let was_active = |pass: &Pass, (since, end): &(BootInstant, BootInstant)| {
-            let until = pass.hold().and_then(|hold| hold.believed).map(|(_, until)| until);
-            pass.asked <= *end && until.is_some_and(|until| *since <= until)
+        let was_active = |pass: &LockCycle, (since, end): &(BootInstant, BootInstant)| {
+            let until = pass.hold().and_then(|hold| hold.held_interval).map(|(_, until)| until);
+            pass.requested_at <= *end && until.is_some_and(|until| *since <= until)
         };
         self.split_brains.iter().any(|window| was_active(one, window) && was_active(other, window))
     }
 
     /// Whether `pass` failed in a way that requires a fault, although none was active or recent.
-    fn is_unexplained(&self, pass: &Pass) -> bool {
+    fn is_unexplained(&self, pass: &LockCycle) -> bool {
         let Some(faults) = &self.faults else { return false };
         let (reason, at) = match &pass.outcome {
             // A busy store is enough to exceed such a short timeout.
@@ -391,28 +400,28 @@ impl RunContext {
         };
         let stalls = self.stalls.iter().filter(|stall| stall.process == pass.process);
         FAULT_ONLY_REASONS.contains(&reason.as_str())
-            && self.is_undisturbed(faults, stalls, pass.asked, at)
+            && self.is_undisturbed(faults, stalls, pass.requested_at, at)
     }
 
     /// Finds an acquire that timed out after the key had been free for too long. `passes` and
     /// `grants` belong to one key.
     fn find_stuck_waiter<'a>(
         &self,
-        passes: impl Iterator<Item = &'a Pass>,
+        passes: impl Iterator<Item = &'a LockCycle>,
         grants: &[HeldInterval<'_>],
-    ) -> Option<Broken> {
-        let timed_out =
-            |pass: &&Pass| matches!(&pass.outcome, Outcome::Refused(reason) if reason == "timeout");
+    ) -> Option<Violation> {
+        let timed_out = |pass: &&LockCycle| matches!(&pass.outcome, Outcome::Refused(reason) if reason == "timeout");
         let mut waited: Vec<_> = passes.filter(timed_out).collect();
         waited.sort_by_key(|pass| pass.ended);
         let mut grants: Vec<_> = grants.iter().map(|grant| (grant.from, grant.until)).collect();
         grants.sort();
-        let (mut grants, mut free_since) = (grants.into_iter().peekable(), None);
+        let mut grants = grants.into_iter().peekable();
+        let mut free_since = None;
         for pass in waited {
             while let Some((_, until)) = grants.next_if(|(from, _)| *from <= pass.ended) {
                 free_since = free_since.max(Some(until));
             }
-            let since = *free_since.get_or_insert(pass.asked);
+            let since = *free_since.get_or_insert(pass.requested_at);
             let free = pass.ended.since(since);
             let max_idle = if self.is_fault_free(since, pass.ended) {
                 self.recovery_time()
@@ -420,7 +429,7 @@ impl RunContext {
                 MAX_IDLE_UNDER_FAULTS
             };
             if free > max_idle {
-                return Some(Broken::Stuck(pass.clone(), free));
+                return Some(Violation::Stuck(pass.clone(), free));
             }
         }
         None
@@ -448,11 +457,14 @@ impl RunContext {
 
     /// Returns how far the acquire exceeded its timeout plus [`SLACK`], excluding the time in which
     /// its process was stalled.
-    fn timeout_overrun(&self, pass: &Pass) -> Option<Duration> {
+    fn timeout_overrun(&self, pass: &LockCycle) -> Option<Duration> {
         let stalls = self.stalls.iter().filter(|stall| stall.process == pass.process);
         let stalled =
-            stalls.map(|stall| pass.ended.min(stall.to).since(pass.asked.max(stall.from)));
+            stalls.map(|stall| pass.ended.min(stall.to).since(pass.requested_at.max(stall.from)));
         let allowed = stalled.fold(pass.limit.saturating_add(SLACK), Duration::saturating_add);
-        pass.ended.since(pass.asked).checked_sub(allowed).filter(|overrun| !overrun.is_zero())
+        pass.ended
+            .since(pass.requested_at)
+            .checked_sub(allowed)
+            .filter(|overrun| !overrun.is_zero())
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use lockkit_core::{BootInstant, Mode};
 
 use super::checker::{
-    Broken, MAX_IDLE_UNDER_FAULTS, RunContext, SLACK, check, count_declared_overlaps,
+    MAX_IDLE_UNDER_FAULTS, RunContext, SLACK, Violation, check, count_declared_overlaps,
 };
-use super::record::{Hold, Outcome, Pass, Stall};
+use super::record::{Hold, LockCycle, Outcome, Stall};
 
 const SECOND: u64 = 1_000_000_000;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,45 +18,45 @@ fn at(second: u64) -> BootInstant {
 }
 
 /// An exclusive lock that was held from `from` to `until`.
-fn writer(fence: u64, from: u64, until: u64) -> Pass {
-    Pass {
+fn writer(fence: u64, from: u64, until: u64) -> LockCycle {
+    LockCycle {
         process: 0,
         key: "a".to_owned(),
         mode: Mode::Exclusive,
-        asked: at(from),
+        requested_at: at(from),
         ended: at(from),
         limit: ACQUIRE_TIMEOUT,
         outcome: Outcome::Granted(Hold {
             fence: Some(fence),
-            believed: Some((at(from), at(until))),
+            held_interval: Some((at(from), at(until))),
             deadline: at(until + 3),
             loss: None,
         }),
     }
 }
 
-fn reader(fence: u64, from: u64, until: u64) -> Pass {
-    Pass { mode: Mode::Shared, ..writer(fence, from, until) }
+fn reader(fence: u64, from: u64, until: u64) -> LockCycle {
+    LockCycle { mode: Mode::Shared, ..writer(fence, from, until) }
 }
 
 /// A permit of a semaphore with a limit of two.
-fn permit(fence: u64, from: u64, until: u64) -> Pass {
+fn permit(fence: u64, from: u64, until: u64) -> LockCycle {
     let limit = NonZeroU32::MIN.saturating_add(1);
-    Pass { mode: Mode::Permit { limit }, ..writer(fence, from, until) }
+    LockCycle { mode: Mode::Permit { limit }, ..writer(fence, from, until) }
 }
 
-fn on_other_key(pass: Pass) -> Pass {
-    Pass { key: "b".to_owned(), ..pass }
+fn on_other_key(pass: LockCycle) -> LockCycle {
+    LockCycle { key: "b".to_owned(), ..pass }
 }
 
-fn edit_hold(mut pass: Pass, change: impl FnOnce(&mut Hold)) -> Pass {
+fn edit_hold(mut pass: LockCycle, change: impl FnOnce(&mut Hold)) -> LockCycle {
     if let Outcome::Granted(hold) = &mut pass.outcome {
         change(hold);
     }
     pass
 }
 
-fn lost(pass: Pass, kind: &str, reported_at: u64) -> Pass {
+fn lost(pass: LockCycle, kind: &str, reported_at: u64) -> LockCycle {
     edit_hold(pass, |hold| hold.loss = Some((at(reported_at), kind.to_owned())))
 }
 
@@ -64,20 +64,20 @@ fn context() -> RunContext {
     RunContext { ttl: Duration::from_secs(3), global_fences: true, ..RunContext::default() }
 }
 
-fn violations(passes: &[Pass], context: &RunContext) -> Vec<&'static str> {
-    let kind = |violation: &Broken| match violation {
-        Broken::Overlap(..) => "overlap",
-        Broken::Fence(..) => "fence",
-        Broken::Vanished(..) => "vanished",
-        Broken::Untold(..) => "late loss report",
-        Broken::Late(..) => "late",
-        Broken::Unexplained(..) => "unexplained",
-        Broken::Stuck(..) => "stuck",
+fn violations(passes: &[LockCycle], context: &RunContext) -> Vec<&'static str> {
+    let kind = |violation: &Violation| match violation {
+        Violation::Overlap(..) => "overlap",
+        Violation::Fence(..) => "fence",
+        Violation::Vanished(..) => "vanished",
+        Violation::Untold(..) => "late loss report",
+        Violation::Late(..) => "late",
+        Violation::Unexplained(..) => "unexplained",
+        Violation::Stuck(..) => "stuck",
     };
     check(passes, context).iter().map(kind).collect()
 }
 
-fn assert_violations(passes: &[Pass], expected: &[&str]) {
+fn assert_violations(passes: &[LockCycle], expected: &[&str]) {
     assert_eq!(violations(passes, &context()), expected, "{passes:?}");
 }
 
@@ -164,7 +164,7 @@ fn keys_may_share_a_fencing_token_unless_tokens_are_global() {
 /// The claim had expired when the acquire returned, so its position in the order is unknown.
 #[test]
 fn a_grant_that_was_never_held_only_needs_a_unique_fencing_token() {
-    let late = edit_hold(writer(1, 15, 15), |hold| hold.believed = None);
+    let late = edit_hold(writer(1, 15, 15), |hold| hold.held_interval = None);
     assert_violations(&[writer(2, 10, 20), late.clone()], &[]);
     assert_violations(&[writer(1, 10, 20), late], &["fence"]);
 }
@@ -205,7 +205,7 @@ fn a_revocation_allows_only_the_overlaps_that_it_can_cause() {
     );
     let two = RunContext { revocations: vec![(at(11), at(11)), (at(18), at(18))], ..context() };
     assert_eq!(violations(&passes, &two), [""; 0], "the second revocation explains the loss");
-    let slow = Pass { asked: at(17), ..writer(1, 19, 20) };
+    let slow = LockCycle { requested_at: at(17), ..writer(1, 19, 20) };
     let before = [lost(slow, "gone", 20), writer(2, 18, 30)];
     assert_eq!(
         violations(&before, &revoked(18, 18)),
@@ -234,7 +234,7 @@ fn a_revocation_allows_only_the_overlaps_that_it_can_cause() {
 
 #[test]
 fn detects_an_acquire_that_overruns_its_timeout() {
-    let waited = |seconds: u64| Pass {
+    let waited = |seconds: u64| LockCycle {
         ended: at(10 + seconds) + SLACK,
         outcome: Outcome::Refused("timeout".to_owned()),
         ..writer(1, 10, 10)
@@ -344,7 +344,7 @@ fn detects_failures_without_a_fault() {
     let recovery = SLACK.as_secs() + 6;
     let fault =
         |at_second| RunContext { faults: Some(vec![(at(at_second), at(at_second))]), ..context() };
-    let refused = |reason: &str| Pass {
+    let refused = |reason: &str| LockCycle {
         outcome: Outcome::Refused(reason.to_owned()),
         ..writer(1, 10 + recovery, 10 + recovery)
     };
@@ -369,13 +369,13 @@ fn detects_failures_without_a_fault() {
         [""; 0],
         "contention explains a timeout"
     );
-    let short_timeout = Pass { limit: SLACK / 2, ..refused("unavailable") };
+    let short_timeout = LockCycle { limit: SLACK / 2, ..refused("unavailable") };
     assert_eq!(violations(&[short_timeout], &fault(9)), [""; 0], "a busy store explains the error");
 }
 
 #[test]
 fn detects_a_free_key_that_waiters_cannot_acquire() {
-    let timed_out = |from: u64, to: u64| Pass {
+    let timed_out = |from: u64, to: u64| LockCycle {
         ended: at(to),
         limit: Duration::from_secs(to - from),
         outcome: Outcome::Refused("timeout".to_owned()),
@@ -404,7 +404,7 @@ fn detects_a_free_key_that_waiters_cannot_acquire() {
 /// release had to be retried.
 #[test]
 fn ignores_a_grant_that_was_revoked_in_flight() {
-    let slow = Pass { asked: at(10), ..writer(1, 17, 17) };
+    let slow = LockCycle { requested_at: at(10), ..writer(1, 17, 17) };
     // The TTL is 3 s, so this deadline means that the request was sent at 15.
     let slow = edit_hold(slow, |hold| hold.deadline = at(18));
     let passes = [writer(2, 16, 17), slow];

@@ -16,7 +16,7 @@ impl Holder {
     pub fn new(guard: Guard) -> Self {
         let hold = Hold {
             fence: guard.fence(),
-            believed: None,
+            held_interval: None,
             deadline: BootInstant::from_nanos(0),
             loss: None,
         };
@@ -36,13 +36,13 @@ impl Holder {
             None => false,
         };
         if held {
-            let from = self.hold.believed.map_or(now, |(from, _)| from);
-            self.hold.believed = Some((from, now));
+            let from = self.hold.held_interval.map_or(now, |(from, _)| from);
+            self.hold.held_interval = Some((from, now));
         } else if self.hold.loss.is_none() {
             let reason = self.guard.loss().map_or(OUTCOME_UNKNOWN, |lost| lost.reason.reason());
             self.hold.loss = Some((BootInstant::now(), reason.to_owned()));
             if reason == "expired"
-                && let Some((_, until)) = &mut self.hold.believed
+                && let Some((_, until)) = &mut self.hold.held_interval
             {
                 // The guard stayed valid between the last poll and its deadline.
                 *until = (*until).max(self.hold.deadline);

@@ -2,7 +2,7 @@
 //!
 //! All times come from the machine's boot-time clock, so the processes must share one machine.
 //!
-//! `conformance-tests` re-exports [`Broken`], [`Hold`], [`Outcome`], [`Pass`] and [`Stall`], which
+//! `conformance-tests` re-exports [`Violation`], [`Hold`], [`Outcome`], [`LockCycle`] and [`Stall`], which
 //! makes these types stable API.
 
 mod checker;
@@ -12,7 +12,7 @@ mod holder;
 mod record;
 mod stalls;
 
-pub use checker::{Broken, RunContext, SLACK, check, count_declared_overlaps};
+pub use checker::{RunContext, SLACK, Violation, check, count_declared_overlaps};
 pub use holder::Holder;
-pub use record::{Hold, OUTCOME_UNKNOWN, OpenHolds, Outcome, Pass, Stall};
+pub use record::{Hold, LockCycle, OUTCOME_UNKNOWN, OpenHolds, Outcome, Stall};
 pub use stalls::watch_stalls;

@@ -5,9 +5,8 @@ use std::time::Duration;
 use lockkit_core::{BootInstant, Mode};
 
 /// The record of one lock cycle, from the acquire call to the release or failure.
-#[doc(alias = "LockCycle")]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pass {
+pub struct LockCycle {
     /// The zero-based index of the worker process.
     pub process: usize,
     /// The requested key.
@@ -15,8 +14,7 @@ pub struct Pass {
     /// The requested mode.
     pub mode: Mode,
     /// When the acquire was called.
-    #[doc(alias = "requested_at")]
-    pub asked: BootInstant,
+    pub requested_at: BootInstant,
     /// When the acquire returned.
     pub ended: BootInstant,
     /// The acquire timeout.
@@ -41,8 +39,7 @@ pub struct Hold {
     pub fence: Option<u64>,
     /// The first and last instant at which the holder considered the lock held. `None` if it never
     /// did, for example because the process was paused before the acquire returned.
-    #[doc(alias = "held_interval")]
-    pub believed: Option<(BootInstant, BootInstant)>,
+    pub held_interval: Option<(BootInstant, BootInstant)>,
     /// The last lease deadline that the holder observed.
     pub deadline: BootInstant,
     /// When the holder detected a loss, and the reason. The reason `unheard` means that the outcome
@@ -62,11 +59,11 @@ const ACQUIRED_PREFIX: &str = "ACQUIRED ";
 /// Marks the start of a release.
 const RELEASING_PREFIX: &str = "RELEASING ";
 
-impl Pass {
+impl LockCycle {
     /// Encodes a completed cycle. The key and the reasons must not contain spaces.
     #[doc(hidden)]
     pub fn to_line(&self) -> String {
-        let Self { key, mode, asked, ended, limit, outcome, .. } = self;
+        let Self { key, mode, requested_at: asked, ended, limit, outcome, .. } = self;
         let head = format!(
             "{PASS_PREFIX}{key} {} {} {} {}",
             encode_mode(*mode),
@@ -74,7 +71,7 @@ impl Pass {
             ended.as_nanos(),
             limit.as_millis()
         );
-        let Hold { fence, believed, deadline, loss } = match outcome {
+        let Hold { fence, held_interval: believed, deadline, loss } = match outcome {
             Outcome::Refused(reason) => return format!("{head} refused {reason}"),
             Outcome::Granted(hold) => hold,
         };
@@ -95,7 +92,7 @@ impl Pass {
     /// Returns the line that a worker prints before it releases the lock.
     #[doc(hidden)]
     pub fn to_releasing_line(&self) -> String {
-        format!("{RELEASING_PREFIX}{} {}", self.key, self.asked.as_nanos())
+        format!("{RELEASING_PREFIX}{} {}", self.key, self.requested_at.as_nanos())
     }
 
     /// Parses an output line of worker `process`. Returns `None` unless it is a completed cycle.
@@ -111,11 +108,12 @@ impl Pass {
         let outcome = match *rest {
             ["refused", reason] => Outcome::Refused(reason.to_owned()),
             ["granted", fence, from, until, deadline, lost_at, kind] => {
-                let (from, until, lost_at) =
-                    (parse_instant(from)?, parse_instant(until)?, parse_instant(lost_at)?);
+                let from = parse_instant(from)?;
+                let until = parse_instant(until)?;
+                let lost_at = parse_instant(lost_at)?;
                 Outcome::Granted(Hold {
                     fence: if fence == "-" { None } else { Some(fence.parse().ok()?) },
-                    believed: (from != NEVER).then_some((from, until)),
+                    held_interval: (from != NEVER).then_some((from, until)),
                     deadline: parse_instant(deadline)?,
                     loss: (lost_at != NEVER).then(|| (lost_at, kind.to_owned())),
                 })
@@ -126,7 +124,7 @@ impl Pass {
             process,
             key: key.to_owned(),
             mode: decode_mode(mode)?,
-            asked: parse_instant(asked)?,
+            requested_at: parse_instant(asked)?,
             ended: parse_instant(ended)?,
             limit: Duration::from_millis(limit.parse().ok()?),
             outcome,
@@ -145,15 +143,15 @@ impl Pass {
 /// The locks that a worker currently holds. If the worker is killed, the parent completes their
 /// records.
 #[derive(Debug, Default)]
-pub struct OpenHolds(Vec<Pass>);
+pub struct OpenHolds(Vec<LockCycle>);
 
 impl OpenHolds {
     /// Applies an `ACQUIRED` or `RELEASING` line. Returns `false` for any other line.
     ///
     /// A worker can repeat the `ACQUIRED` line of a hold to report a renewed deadline.
     pub fn track(&mut self, process: usize, line: &str) -> bool {
-        if let Some(pass) = Pass::parse_after(ACQUIRED_PREFIX, process, line) {
-            self.0.retain(|open| (&open.key, open.asked) != (&pass.key, pass.asked));
+        if let Some(pass) = LockCycle::parse_after(ACQUIRED_PREFIX, process, line) {
+            self.0.retain(|open| (&open.key, open.requested_at) != (&pass.key, pass.requested_at));
             self.0.push(pass);
             return true;
         }
@@ -164,11 +162,11 @@ impl OpenHolds {
 
     /// Completes the records of a worker that was killed at `at`. Each lock counts as held until
     /// the kill or its last reported deadline, whichever is earlier.
-    pub fn end_at(self, at: BootInstant) -> impl Iterator<Item = Pass> {
+    pub fn end_at(self, at: BootInstant) -> impl Iterator<Item = LockCycle> {
         self.0.into_iter().map(move |mut pass| {
             if let Outcome::Granted(hold) = &mut pass.outcome {
                 let until = |(from, _)| (from, at.min(hold.deadline).max(from));
-                hold.believed = hold.believed.map(until);
+                hold.held_interval = hold.held_interval.map(until);
                 hold.loss = Some((at, OUTCOME_UNKNOWN.to_owned()));
             }
             pass
@@ -233,7 +231,7 @@ mod tests {
     fn records_round_trip_through_the_line_format() {
         let at = BootInstant::from_nanos;
         let granted = |fence, believed, loss| {
-            Outcome::Granted(Hold { fence, believed, deadline: at(40), loss })
+            Outcome::Granted(Hold { fence, held_interval: believed, deadline: at(40), loss })
         };
         for (mode, outcome) in [
             (Mode::Exclusive, Outcome::Refused("timeout".to_owned())),
@@ -243,37 +241,37 @@ mod tests {
                 granted(Some(7), Some((at(20), at(30))), Some((at(35), "gone".to_owned()))),
             ),
         ] {
-            let pass = Pass {
+            let pass = LockCycle {
                 process: 3,
                 key: "order:lock:1001".to_owned(),
                 mode,
-                asked: at(10),
+                requested_at: at(10),
                 ended: at(20),
                 limit: Duration::from_millis(5),
                 outcome,
             };
             let line = format!("test child::child ... {}", pass.to_line());
-            assert_eq!(Pass::from_line(3, &line), Some(pass));
+            assert_eq!(LockCycle::from_line(3, &line), Some(pass));
         }
         let stall = Stall { process: 3, from: at(10), to: at(20) };
         assert_eq!(Stall::from_line(3, &stall.to_line()), Some(stall.clone()));
-        assert_eq!(Pass::from_line(3, &stall.to_line()), None);
+        assert_eq!(LockCycle::from_line(3, &stall.to_line()), None);
         assert_eq!(Stall::from_line(3, "running 1 test"), None);
     }
 
     #[test]
     fn open_holds_of_a_killed_worker_end_at_the_kill_or_the_deadline() {
         let at = BootInstant::from_nanos;
-        let pass = |key: &str, asked| Pass {
+        let pass = |key: &str, asked| LockCycle {
             process: 3,
             key: key.to_owned(),
             mode: Mode::Exclusive,
-            asked: at(asked),
+            requested_at: at(asked),
             ended: at(20),
             limit: Duration::ZERO,
             outcome: Outcome::Granted(Hold {
                 fence: Some(7),
-                believed: Some((at(20), at(20))),
+                held_interval: Some((at(20), at(20))),
                 deadline: at(40),
                 loss: None,
             }),
@@ -291,8 +289,8 @@ mod tests {
             );
             let remaining: Vec<_> = held.end_at(at(killed)).collect();
             assert_eq!(remaining.len(), 1);
-            assert_eq!((remaining[0].asked, remaining[0].key.as_str()), (at(10), "a"));
-            let believed = remaining[0].hold().and_then(|hold| hold.believed);
+            assert_eq!((remaining[0].requested_at, remaining[0].key.as_str()), (at(10), "a"));
+            let believed = remaining[0].hold().and_then(|hold| hold.held_interval);
             assert_eq!(believed, Some((at(20), at(until))));
         }
     }

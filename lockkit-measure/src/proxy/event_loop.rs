@@ -13,7 +13,7 @@ use rustix::net::{Shutdown, shutdown};
 
 use super::connect::Connector;
 use super::link::Link;
-use super::{Counters, Cut, Filter, Item, Policy, Stale, Toward};
+use super::{Counters, Disconnect, Filter, Item, Policy, Stale, Toward};
 
 /// A control command, which runs between I/O events.
 pub(super) type Command = Box<dyn FnOnce(&mut EventLoop) + Send>;
@@ -226,7 +226,7 @@ impl EventLoop {
         let Direction { policy, delay, drip, .. } = self.directions[dir];
         let stale = self.links[link].stale;
         if stale == Some(Stale::Reset) && dir == 0 {
-            return self.links[link].cut(Cut::Reset);
+            return self.links[link].cut(Disconnect::Reset);
         }
         if policy == Policy::Discard || stale.is_some() {
             return;
@@ -252,7 +252,7 @@ impl EventLoop {
         self.server = server;
     }
 
-    pub(super) fn cut(&mut self, cut: Cut) -> usize {
+    pub(super) fn cut(&mut self, cut: Disconnect) -> usize {
         let links = std::mem::take(&mut self.links);
         let open = links.into_iter().filter(|link| !link.is_closed());
         open.map(|mut link| link.cut(cut)).count()

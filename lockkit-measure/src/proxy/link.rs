@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt::set_socket_linger;
 
 use super::connect::Connector;
-use super::{Cut, Filter, Item, Stale};
+use super::{Disconnect, Filter, Item, Stale};
 
 /// How many bytes may be queued in one direction before the proxy stops reading.
 const BUFFER_SIZE: usize = 1 << 20;
@@ -89,7 +89,7 @@ impl Link {
         match connector.poll(&mut self.sockets[1]) {
             Poll::Pending => {}
             Poll::Ready(true) => self.connector = None,
-            Poll::Ready(false) => self.cut(Cut::Reset),
+            Poll::Ready(false) => self.cut(Disconnect::Reset),
         }
     }
 
@@ -138,7 +138,7 @@ impl Link {
             }
             Err(_) => {
                 self.flows[dir].sender_open = false;
-                (0, Some(Item::Cut(Cut::Reset)))
+                (0, Some(Item::Cut(Disconnect::Reset)))
             }
         }
     }
@@ -204,16 +204,16 @@ impl Link {
     }
 
     /// Closes both sides immediately.
-    pub(super) fn cut(&mut self, cut: Cut) {
+    pub(super) fn cut(&mut self, cut: Disconnect) {
         self.closed = true;
         for socket in &mut self.sockets {
             // An error means that the peer is already gone. The sockets are closed when the event
             // loop drops the link, right after this call.
             let _ = match cut {
-                Cut::Reset => {
+                Disconnect::Reset => {
                     set_socket_linger(&*socket, Some(Duration::ZERO)).map_err(std::io::Error::from)
                 }
-                Cut::Finish => socket.shutdown(Shutdown::Write).map(|()| {
+                Disconnect::Finish => socket.shutdown(Shutdown::Write).map(|()| {
                     // Closing with unread bytes would send a RST.
                     let mut unread = [0; 4096];
                     while matches!(socket.read(&mut unread), Ok(1..)) {}

@@ -1,6 +1,6 @@
 //! A TCP proxy that injects network faults.
 //!
-//! `conformance-tests` re-exports [`Cut`], [`Stale`] and [`Toward`], which makes these types stable
+//! `conformance-tests` re-exports [`Disconnect`], [`Stale`] and [`Toward`], which makes these types stable
 //! API.
 
 mod connect;
@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use event_loop::{Command, EventLoop, NewFilter};
-pub use types::{Counters, Cut, Filter, Item, Policy, Stale, Toward};
+pub use types::{Counters, Disconnect, Filter, Item, Policy, Stale, Toward};
 
 /// Caps delays, so that adding one to an `Instant` cannot overflow.
 const MAX_DELAY: Duration = Duration::from_secs(86_400);
@@ -125,7 +125,7 @@ impl Proxy {
     }
 
     /// Closes all connections and returns their number.
-    pub fn cut(&self, cut: Cut) -> io::Result<usize> {
+    pub fn cut(&self, cut: Disconnect) -> io::Result<usize> {
         self.execute(move |event_loop| event_loop.cut(cut))
     }
 

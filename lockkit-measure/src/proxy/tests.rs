@@ -48,7 +48,8 @@ fn wait_for_client_bytes(proxy: &Proxy, bytes: u64) {
 
 #[test]
 fn tries_each_address_and_resets_the_client_if_all_fail() {
-    let ((_closed, dead), (server, live)) = (bound(), listening());
+    let (_closed, dead) = bound();
+    let (server, live) = listening();
     let proxy = Proxy::start(vec![dead, live]).unwrap();
     connect(&proxy).write_all(b"ping").unwrap();
     assert_eq!(&receive(&server), b"ping");
@@ -80,7 +81,7 @@ fn an_unresponsive_server_does_not_block_other_connections() {
     client.write_all(b"ping").unwrap();
     assert_eq!(&receive(&server), b"ping");
     assert_eq!(
-        proxy.cut(super::Cut::Reset).unwrap(),
+        proxy.cut(super::Disconnect::Reset).unwrap(),
         2,
         "the first connection must still be pending"
     );

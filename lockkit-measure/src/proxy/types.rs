@@ -26,9 +26,8 @@ impl Toward {
 }
 
 /// How the proxy disconnects both sides of a connection.
-#[doc(alias = "Disconnect")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
+pub enum Disconnect {
     /// With a RST, as when a machine or a firewall forgets the connection.
     Reset,
     /// With a FIN, as when the other side's process ends.
@@ -77,7 +76,7 @@ pub enum Item {
     /// The sender closed its write half.
     Fin,
     /// Closes the connection when it reaches the front of the queue.
-    Cut(Cut),
+    Cut(Disconnect),
 }
 
 /// Decides what the proxy forwards on one connection. It runs on the proxy's thread.

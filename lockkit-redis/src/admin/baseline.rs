@@ -41,7 +41,8 @@ impl SinglePrimaryBackend {
 impl RedlockBackend {
     /// Runs the cycle on all instances concurrently.
     pub(crate) fn baseline(&self, key: &Key) -> Bare {
-        let (keys, runtime) = (self.keys(key), Handle::try_current().ok());
+        let keys = self.keys(key);
+        let runtime = Handle::try_current().ok();
         let cycles = self
             .instances
             .iter()
@@ -57,7 +58,8 @@ async fn cycle(client: Arc<Client>, keys: Keys, runtime: Option<Handle>) -> Resu
     let node = client.topology.node(keys.slot()).await?;
     let role = runtime.as_ref().map_or(ConnectionRole::Background, ConnectionRole::Caller);
     let (mut connection, _) = node.connection(role).get().await?;
-    let (base, token) = (Arc::clone(keys.base()), Token::new().to_string().into_bytes());
+    let base = Arc::clone(keys.base());
+    let token = Token::new().to_string().into_bytes();
     let release = Request::Script {
         script: &COMPARE_AND_DELETE,
         keys: vec![base.to_vec()],

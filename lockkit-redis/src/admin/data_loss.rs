@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::DataLoss;
+use lockkit_core::support::DataLoss;
 
 use crate::client::info::Info;
 use crate::client::node::Node;

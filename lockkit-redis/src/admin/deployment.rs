@@ -3,7 +3,7 @@
 //! `ping` and job records emit the findings as warnings, and `servers` returns them to `doctor`.
 
 use lockkit_core::Core;
-use lockkit_core::internal::{Check, Finding, Level, Status};
+use lockkit_core::support::{Check, Finding, Level, Status};
 
 use crate::client::info::Info;
 use crate::client::node::Node;

@@ -102,7 +102,8 @@ async fn check_instance_permissions(
 ) -> Result<(), BackendError> {
     let token = Token::new();
     let keys = Keys::probe(prefix, token);
-    let (base, channel) = (Arc::clone(keys.base()), keys.channel());
+    let base = Arc::clone(keys.base());
+    let channel = keys.channel();
     let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
     instance.call(ConnectionRole::Background, &release, deadline.restarted()).await?;
     let features =
@@ -159,7 +160,8 @@ async fn run_steps(
 
 fn life_cycle(keys: &Keys, features: Features, mode: Mode, owner: &str) -> Vec<Request> {
     let Features { fair, layout, redisson, .. } = features;
-    let (holder, waiter) = (Token::new(), Token::new());
+    let holder = Token::new();
+    let waiter = Token::new();
     let acquire = |token, mode, waits| {
         let args =
             AcquireArgs { token, mode, ttl: PROBE_TTL, waits, fair, layout, owner, label: "" };

@@ -7,8 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::DataLoss;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{DataLoss, Outcome};
 use lockkit_core::{AdminOps, Cursor, Deadline, Holder, Key, Page, Result, Server, Which};
 use redis::Value;
 

@@ -77,7 +77,8 @@ async fn fingerprint(
     nodes: &[Arc<Node>],
     deadline: Deadline,
 ) -> Result<Vec<String>, BackendError> {
-    let (mut parts, mut slots) = (Vec::new(), 0_usize);
+    let mut parts = Vec::new();
+    let mut slots = 0_usize;
     for node in nodes {
         parts.push(info::fetch(node, deadline.restarted()).await?.run_id().to_owned());
         if topology.is_cluster() {

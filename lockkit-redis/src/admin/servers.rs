@@ -6,7 +6,7 @@
 use std::time::SystemTime;
 
 use lockkit_core::url::Address;
-use lockkit_core::{Deadline, Reading, Result, Server, Work};
+use lockkit_core::{ClockSample, Deadline, OperationCounter, Result, Server};
 use redis::Value;
 
 use super::deployment::{self, Usage};
@@ -40,8 +40,8 @@ pub(super) async fn query_server(
     Ok(server)
 }
 
-fn parse_clock(time: Option<&Value>, sent: SystemTime) -> Option<Reading> {
-    Reading::of_micros(reply::time(time?).ok()?, sent)
+fn parse_clock(time: Option<&Value>, sent: SystemTime) -> Option<ClockSample> {
+    ClockSample::of_micros(reply::time(time?).ok()?, sent)
 }
 
 async fn read_fsync_policy(node: &Node, deadline: Deadline) -> Option<String> {
@@ -56,8 +56,8 @@ fn describe(name: &str, info: &Info) -> Server {
     let field = |name| Some(info.get(name)).filter(|value| !value.is_empty());
     server.version = info.version();
     let done = field("total_commands_processed").and_then(|done| done.parse().ok());
-    server.work = done.map(|done| Work { done, what: "commands" });
-    let mut fact = |topic, text: &str| server.facts.push((topic, text.to_owned()));
+    server.work = done.map(|done| OperationCounter { done, what: "commands" });
+    let mut fact = |topic, text: &str| server.details.push((topic, text.to_owned()));
     match field("role") {
         Some("master") => {
             let replicas = field("connected_slaves").unwrap_or("0");
@@ -84,9 +84,9 @@ impl SinglePrimaryBackend {
         &self,
         primary: &Node,
         deadline: Deadline,
-    ) -> Vec<(String, Reading)> {
+    ) -> Vec<(String, ClockSample)> {
         let members = self.client.topology.members().await.unwrap_or_default();
-        let replicas = members.iter().filter(|member| member.what == "replica");
+        let replicas = members.iter().filter(|member| member.role == "replica");
         let read = async |name: &String| {
             let node = primary.sibling(Address::parse(name, 0)?);
             let sent = SystemTime::now();
@@ -110,8 +110,8 @@ mod tests {
                     connected_slaves:2\r\naof_enabled:0\r\nmaxmemory:0\r\n";
         let server = describe("s", &Info::parse(reply));
         assert_eq!(server.version.as_deref(), Some("7.0.15"));
-        assert_eq!(server.work, Some(Work { done: 12, what: "commands" }));
-        let topic: Vec<_> = server.facts.iter().map(|(topic, _)| *topic).collect();
+        assert_eq!(server.work, Some(OperationCounter { done: 12, what: "commands" }));
+        let topic: Vec<_> = server.details.iter().map(|(topic, _)| *topic).collect();
         assert_eq!(topic, ["role", "memory"]);
     }
 }

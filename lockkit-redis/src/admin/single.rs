@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockkit_core::internal::DataLoss;
+use lockkit_core::support::DataLoss;
 use lockkit_core::{
     AdminOps, BootInstant, Cursor, Deadline, Error, Holder, Key, Member, Page, Result, Server,
     Which,

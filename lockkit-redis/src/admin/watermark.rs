@@ -4,7 +4,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
-use lockkit_core::internal::read_in_order;
+use lockkit_core::support::read_in_order;
 use lockkit_core::{AdminOps, Deadline, Error, Key, Page, Result};
 use redis::Value;
 

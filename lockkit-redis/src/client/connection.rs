@@ -12,10 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use lockkit_core::internal::ConnectionSlot;
-use lockkit_core::support::{Backoff, Mutex, Outcome};
+use lockkit_core::support::{Backoff, ConnectionSlot, Mutex, Outcome};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, Deadline, until_taken_over};
+use lockkit_core::{BootInstant, Deadline, until_handed_off};
 use redis::aio::MultiplexedConnection;
 use redis::{Pipeline, RedisResult, Value};
 use tokio::runtime::Handle;
@@ -88,7 +87,8 @@ impl ManagedConnection {
         pipeline: &Pipeline,
         limits: ResponseLimits,
     ) -> Result<Response, BackendError> {
-        let (mut may_reconnect, mut sent_twice) = (true, false);
+        let mut may_reconnect = true;
+        let mut sent_twice = false;
         loop {
             let opened = self.get().await;
             let (mut open, generation) = opened.map_err(|error| error.in_doubt_if(sent_twice))?;
@@ -108,7 +108,7 @@ impl ManagedConnection {
                 request.as_mut().poll(cx)
             });
             // Most requests complete in the caller's task, and then need no timer.
-            let result = match until_taken_over(&mut request).await {
+            let result = match until_handed_off(&mut request).await {
                 Some(result) => Some(result),
                 None => Box::pin(self.unless_dead(state, was_idle, limits, request)).await,
             };

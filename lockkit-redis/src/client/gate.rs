@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::{Finding, GracePeriod, Incarnation};
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Finding, GracePeriod, Incarnation, Mutex, Outcome};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Deadline, Prefix};
 use redis::{Cmd, Value};

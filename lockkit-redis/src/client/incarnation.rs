@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::Prefix;
-use lockkit_core::internal::{Identity, Incarnation, Sighting, Survives};
+use lockkit_core::support::{Identity, Incarnation, Sighting, Survives};
 use redis::{Cmd, Value};
 
 use super::info::Info;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Deadline, Error, Reading, Result};
+use lockkit_core::{ClockSample, Deadline, Error, Result};
 use redis::Value;
 
 use super::node::Node;
@@ -93,7 +93,7 @@ pub(crate) async fn fetch(node: &Node, deadline: Deadline) -> Result<Arc<Info>, 
     let replies = node.query_by(vec![command(&[b"INFO"])], deadline).await?;
     let info = Arc::new(Info::from_reply(replies.first()));
     let micros = info.get("server_time_usec").parse().ok();
-    node.core().record_store_clock(micros.and_then(|micros| Reading::of_micros(micros, sent)));
+    node.core().record_store_clock(micros.and_then(|micros| ClockSample::of_micros(micros, sent)));
     *node.latest_info.0.lock() = Some(Arc::clone(&info));
     Ok(info)
 }

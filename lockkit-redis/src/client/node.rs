@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::rounded;
-use lockkit_core::support::{Outcome, can_drive_connections};
+use lockkit_core::support::{Outcome, can_drive_connections, rounded};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Core, Deadline, PerRuntime};
 use redis::{Cmd, Value};
@@ -60,8 +59,9 @@ impl Node {
     pub(crate) fn with_peer(address: Address, connector: Arc<Connector>, peer: Peer) -> Arc<Self> {
         let connection =
             || ManagedConnection::new(address.clone(), Arc::clone(&connector), peer, None);
-        let (renewals, background, replica_wait) =
-            (connection(), connection(), std::array::from_fn(|_| connection()));
+        let renewals = connection();
+        let background = connection();
+        let replica_wait = std::array::from_fn(|_| connection());
         Arc::new(Self {
             address,
             connector,
@@ -286,7 +286,8 @@ impl Node {
             if !can_drive_connections(runtime) {
                 return Arc::clone(&self.background);
             }
-            let (address, connector) = (self.address.clone(), Arc::clone(&self.connector));
+            let address = self.address.clone();
+            let connector = Arc::clone(&self.connector);
             ManagedConnection::new(address, connector, self.peer, Some(runtime.clone()))
         })
     }

@@ -1,6 +1,6 @@
 //! The deployments that admit two holders without any failure. A client grants no lock there.
 
-use lockkit_core::internal::{Check, Finding, Level};
+use lockkit_core::support::{Check, Finding, Level};
 use lockkit_core::url::Address;
 
 use super::info::Info;

@@ -53,7 +53,8 @@ impl RoleCheck {
 
     /// The query to append to a grant or renewal, if one is due.
     pub(crate) fn query(&self) -> Option<RoleQuery> {
-        let (sent, mut state) = (BootInstant::now(), self.0.lock());
+        let sent = BootInstant::now();
+        let mut state = self.0.lock();
         let is_within = |at: Option<BootInstant>, age| at.is_some_and(|at| sent < at + age);
         // One request refreshes the reply early. Once it has expired, every request must ask.
         if is_within(state.primary_at, CACHED_FOR) && is_within(state.queried_at, CACHED_FOR / 2) {

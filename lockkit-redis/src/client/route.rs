@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use lockkit_core::support::{Outcome, unless_stalled};
-use lockkit_core::{Deadline, until_taken_over};
+use lockkit_core::{Deadline, until_handed_off};
 use redis::ServerErrorKind;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -41,7 +41,7 @@ impl Client {
         let mut result = match call.role {
             ConnectionRole::Caller(runtime) if call.wait.is_none() => {
                 let mut routed = pin!(self.route(call));
-                match until_taken_over(routed.as_mut()).await {
+                match until_handed_off(routed.as_mut()).await {
                     Some(result) => result,
                     None => Box::pin(finish_handed_off(runtime, call.deadline, routed)).await,
                 }
@@ -88,14 +88,15 @@ impl Client {
         let mut primary = Arc::clone(&node);
         let mut encoding =
             Encoding { wait: call.wait, read_only: call.read_only, ..Encoding::default() };
-        let (mut redirects, mut sent_twice) = (0, false);
+        let mut redirects = 0;
+        let mut sent_twice = false;
         // A replica in a cluster redirects all writes, even if it is writable.
         let checks_role = request.requires_primary() && !self.topology.is_cluster();
         loop {
             let mut suspect = SuspectOnDrop { topology: &self.topology, node: &node, armed: true };
             let exchanged = {
                 let mut exchange = pin!(self.exchange(&node, call, &encoding, checks_role));
-                match until_taken_over(exchange.as_mut()).await {
+                match until_handed_off(exchange.as_mut()).await {
                     Some(exchanged) => exchanged,
                     None => {
                         Box::pin(self.unless_replaced(slot, &primary, call.deadline, exchange))

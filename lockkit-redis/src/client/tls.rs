@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use lockkit_core::internal::tls::Tls;
+use lockkit_core::support::tls::Tls;
 use lockkit_core::url::Address;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;

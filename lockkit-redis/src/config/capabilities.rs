@@ -31,7 +31,7 @@ pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabil
     let has_one_primary = matches!(servers, Servers::Single(_) | Servers::Sentinel { .. });
     let has_plain_claims = !options.fair && options.layout == Layout::String;
     capabilities.forms_batches = has_one_primary && has_plain_claims && options.wait_replicas == 0;
-    capabilities.least_version = Some("5.0");
+    capabilities.min_version = Some("5.0");
     capabilities
 }
 

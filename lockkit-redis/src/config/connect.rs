@@ -64,7 +64,8 @@ impl ConnectOptions {
             other => (tcp(&other.to_string(), &0), Transport::Driver),
         };
         let settings = info.redis_settings();
-        let (username, password) = (settings.username(), settings.password());
+        let username = settings.username();
+        let password = settings.password();
         let options = Self {
             login: Login::new(username.map(str::to_owned), password.map(str::to_owned)),
             database: settings.db(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::SHORT_GRACE_PERIOD;
+use lockkit_core::support::SHORT_GRACE_PERIOD;
 use lockkit_core::{Names, Prefix};
 
 /// Redis-specific options. The URL parameters have the same names as the fields.
@@ -17,7 +17,6 @@ pub struct RedisOptions {
     pub names: Option<Names>,
     /// Whether grants carry a fencing token, which is the server's time in microseconds. Default:
     /// `true`.
-    #[doc(alias = "fencing_tokens")]
     pub fences: bool,
     /// Whether the server queues the waiters of all clients in FIFO order. Every acquire then runs
     /// a script. Enable it on all clients of a key, because a client without it bypasses the queue.

@@ -189,7 +189,8 @@ mod tests {
     /// Checks every name of up to six characters that matter to hash tags.
     #[test]
     fn helpers_share_the_slot_and_never_collide() {
-        let (prefix, mut seen) = (parse_prefix("").unwrap(), std::collections::HashSet::new());
+        let prefix = parse_prefix("").unwrap();
+        let mut seen = std::collections::HashSet::new();
         let mut names = vec![String::new()];
         for _ in 0..6 {
             let extend = |name: &String| ["{", "}", "a", "1"].map(|next| format!("{name}{next}"));

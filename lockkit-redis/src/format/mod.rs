@@ -19,4 +19,4 @@ pub(crate) mod reply;
 pub(crate) mod scripts;
 pub(crate) mod value;
 
-pub(crate) use lockkit_core::internal::redis_slot as slot;
+pub(crate) use lockkit_core::support::redis_slot as slot;

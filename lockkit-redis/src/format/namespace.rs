@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn helper_keys_and_unrelated_keys_have_no_name() {
-        let (encoded, raw) = (namespace("p*:", Names::Encoded), namespace("p*:", Names::Raw));
+        let encoded = namespace("p*:", Names::Encoded);
+        let raw = namespace("p*:", Names::Raw);
         assert_eq!(encoded.name_of(b"p*:a%20b").unwrap().as_str(), "a b");
         assert_eq!(raw.name_of(b"p*:a%20b").unwrap().as_str(), "a%20b");
         assert_eq!(encoded.name_of(b"p*:a b"), None);

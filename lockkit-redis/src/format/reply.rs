@@ -22,7 +22,7 @@ pub(crate) fn acquire(key: &Key, requested: Mode, reply: &Value) -> Result<Acqui
         (0, [free_in, fields @ ..]) => {
             Ok(AcquireReply::Busy { free_in: millis(free_in)?, holder: holder(fields)? })
         }
-        (-1, [other, ..]) => Err(Error::other_family(key, mode(other)?, requested)),
+        (-1, [other, ..]) => Err(Error::incompatible_modes(key, mode(other)?, requested)),
         (-2, [kind, ..]) => Err(Error::configuration(format!(
             "`{key}` is not a lock: its Redis key contains an unrelated {}; use a separate \
              `prefix` for locks",

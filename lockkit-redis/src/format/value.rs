@@ -41,7 +41,9 @@ fn parse(value: &[u8]) -> Option<(Token, Option<&str>)> {
     let token = std::str::from_utf8(value.get(..32)?).ok()?.parse().ok()?;
     let rest = value.get(32..)?.strip_prefix(b":")?;
     let mut parts = rest.splitn(3, |byte| *byte == b':');
-    let (kind, number, label) = (parts.next()?, parts.next()?, parts.next()?);
+    let kind = parts.next()?;
+    let number = parts.next()?;
+    let label = parts.next()?;
     let is_lockkit_value = matches!(kind, b"t" | b"f" | b"s")
         && !number.is_empty()
         && number.iter().all(u8::is_ascii_digit);

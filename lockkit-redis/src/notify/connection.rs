@@ -88,8 +88,8 @@ impl Connection {
 /// Sends one command per channel, because the channels of a command must share a slot.
 async fn subscribe_each(connection: &OpenConnection, channels: &[Vec<u8>]) -> RedisResult<()> {
     let send = |channel: &Vec<u8>| {
-        let (mut connection, command) =
-            (connection.multiplexed.clone(), command(&[b"SSUBSCRIBE", channel]));
+        let mut connection = connection.multiplexed.clone();
+        let command = command(&[b"SSUBSCRIBE", channel]);
         async move { connection.send_packed_command(&command).await?.extract_error() }
     };
     try_join_all(channels.iter().map(send)).await.map(drop)

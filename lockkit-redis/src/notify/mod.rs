@@ -17,7 +17,7 @@ mod subscriber;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::OnDemand;
+use lockkit_core::support::OnDemand;
 use lockkit_core::{Bell, Core, Deadline, Token, Wake};
 
 use self::channels::Channels;

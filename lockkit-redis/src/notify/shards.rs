@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Core;
-use lockkit_core::internal::OnDemand;
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Mutex, OnDemand};
 
 use super::source::Source;
 use super::{Notifier, Subscription};

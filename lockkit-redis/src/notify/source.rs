@@ -36,7 +36,8 @@ impl Source {
 
     /// A source for the sharded channels of `node`.
     pub(super) fn for_shard(&self, node: &Arc<Node>) -> Arc<Self> {
-        let (client, connector) = (Arc::clone(&self.client), Arc::clone(&self.connector));
+        let client = Arc::clone(&self.client);
+        let connector = Arc::clone(&self.connector);
         Arc::new(Self {
             client,
             connector,

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockkit_core::internal::Listener;
-use lockkit_core::support::{Backoff, Disconnect, ErrorClass, Reconnect, keep_connected};
+use lockkit_core::support::{Backoff, Disconnect, ErrorClass, Listener, Reconnect, keep_connected};
 use tokio::time::{sleep, timeout};
 
 use super::channels::{Channels, UNSUBSCRIBE_DELAY};

@@ -45,7 +45,7 @@ fn cluster_with_partial_coverage() -> Cluster {
 /// Pauses the node if `stop` is true, and kills it otherwise.
 fn take_down(node: &Process, stop: bool) {
     if stop {
-        node.stop().unwrap();
+        node.pause().unwrap();
     } else {
         node.kill().unwrap();
     }
@@ -105,7 +105,8 @@ fn has_fair_queue(cluster: &Cluster) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_and_waiter_survive_a_slot_migration() {
     let cluster = Cluster::start().unwrap();
-    let (holder, rival) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let rival = client(&cluster);
     let waiter = client_at(&url(&cluster, SLOW_POLLS));
     let key = key_on(&cluster, 0);
     let ttl = Duration::from_secs(4);
@@ -126,7 +127,8 @@ async fn holder_and_waiter_survive_a_slot_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_lock_works_during_a_slot_migration() {
     let cluster = Cluster::start().unwrap();
-    let (holder, rival) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let rival = client(&cluster);
     let key = key_on(&cluster, 0);
     let ttl = Duration::from_secs(4);
     let guard = holder.acquire(Request::new(&key).ttl(ttl)).await.unwrap();
@@ -151,7 +153,8 @@ async fn a_plain_lock_works_during_a_slot_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partly_migrated_lock_is_unavailable_until_the_migration_ends() {
     let cluster = Cluster::start().unwrap();
-    let (holder, rival) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let rival = client(&cluster);
     let key = key_on(&cluster, 0);
     let reader = holder.shared(Request::new(&key).ttl(Duration::from_secs(6))).await.unwrap();
     let migration = cluster.begin_move(slot(&cluster, &key), 1).unwrap();
@@ -210,7 +213,8 @@ async fn both_clients_work_after_a_failover() {
 async fn a_replica_takes_over_from_a_killed_primary() {
     let timeout = Duration::from_millis(1500);
     let cluster = Cluster::builder().replicas().node_timeout(timeout).start().unwrap();
-    let (holder, rival) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let rival = client(&cluster);
     let key = key_on(&cluster, 0);
     let guard = holder.acquire(Request::new(&key).ttl(TTL)).await.unwrap();
     let replica = &cluster.nodes()[3];
@@ -269,7 +273,8 @@ async fn a_failed_node_affects_only_its_own_keys() {
 async fn acquire_waits_for_an_unassigned_slot() {
     let cluster = cluster_with_partial_coverage();
     let key = key_on(&cluster, 0);
-    let (lock, fresh) = (client(&cluster), client(&cluster));
+    let lock = client(&cluster);
+    let fresh = client(&cluster);
     lock.acquire(&*key).await.unwrap().release().await.unwrap();
     let slot = slot(&cluster, &key).to_string();
     for node in cluster.nodes() {
@@ -299,7 +304,8 @@ async fn acquire_waits_for_an_unassigned_slot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn notifications_cross_nodes_and_survive_a_node_failure() {
     let cluster = cluster_with_partial_coverage();
-    let (holder, waiter) = (client(&cluster), client_at(&url(&cluster, SLOW_POLLS)));
+    let holder = client(&cluster);
+    let waiter = client_at(&url(&cluster, SLOW_POLLS));
     let keys = [0, 1, 2].map(|node| key_on(&cluster, node));
     let probe_keys = [0, 1, 2].map(|node| prefixed_key_on(&cluster, "silent", node));
     for key in &keys {
@@ -360,7 +366,7 @@ async fn a_subscription_in_flight_leaves_a_paused_node() {
     let _first = spawn_waiter(&waiter, &*keys[0]);
     eventually(TEST_TIMEOUT, "a subscription", || !subscribed_nodes(&cluster).is_empty()).await;
     let paused = subscribed_nodes(&cluster)[0];
-    cluster.nodes()[paused].process().stop().unwrap();
+    cluster.nodes()[paused].process().pause().unwrap();
 
     let _second = spawn_waiter(&waiter, &*keys[if paused == 1 { 2 } else { 1 }]);
     let probe = Request::new(&probe_keys[paused]).op_timeout(SHORT_TIMEOUT);

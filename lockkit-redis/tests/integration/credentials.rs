@@ -98,8 +98,10 @@ fn provide(lock: &RedisLock, password: &Arc<Mutex<&'static str>>) {
 
 #[tokio::test]
 async fn a_held_lock_survives_the_rotation_of_password_files() {
-    let (deployments, dir) = (Deployments::start(), tempfile::tempdir().unwrap());
-    let (file, sentinel_file) = (dir.path().join("server"), dir.path().join("sentinel"));
+    let deployments = Deployments::start();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("server");
+    let sentinel_file = dir.path().join("sentinel");
     fs::write(&file, "old\n").unwrap();
     fs::write(&sentinel_file, "first\n").unwrap();
     let locks = deployments.clients(
@@ -135,7 +137,8 @@ async fn a_held_lock_survives_a_new_password_from_the_provider() {
 
 #[tokio::test]
 async fn a_held_lock_survives_a_password_file_that_is_updated_late() {
-    let (server, file) = (server().start().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let server = server().start().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "old").unwrap();
     let params = format!("username=app&op_timeout=2s&password_file={}", file.path().display());
     assert_survive(&[client(&server, &params)], async || {
@@ -177,7 +180,8 @@ async fn a_held_lock_survives_the_connection_limit_and_new_clients_name_it() {
 #[tokio::test]
 async fn a_subscription_uses_the_current_password() {
     let server = server().start().unwrap();
-    let (waiter, password) = (client(&server, "username=app"), Arc::new(Mutex::new("old")));
+    let waiter = client(&server, "username=app");
+    let password = Arc::new(Mutex::new("old"));
     provide(&waiter, &password);
     let _guard = must_acquire(&client(&server, ""), long_lived("k")).await;
     let waiting = tokio::spawn(waiter.acquire(long_lived("k")));
@@ -223,8 +227,10 @@ async fn a_provider_that_fails_is_named() {
 
 #[tokio::test]
 async fn a_held_lock_survives_the_renewal_of_the_client_certificate() {
-    let (server, dir) = (Redis::builder().tls().start().unwrap(), tempfile::tempdir().unwrap());
-    let (old, new) = (server.certificates().unwrap(), Certificates::make(dir.path()).unwrap());
+    let server = Redis::builder().tls().start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let old = server.certificates().unwrap();
+    let new = Certificates::make(dir.path()).unwrap();
     let lock = client_at(&format!(
         "rediss://{}?op_timeout=2s&{}",
         server.address(),

@@ -11,7 +11,7 @@ async fn warnings(url: &str) -> String {
     let lock = client_at(&format!("{url}?op_timeout=9s&ttl=60s"));
     lock.ping().await.unwrap();
     let servers = lock.servers().await.unwrap();
-    let reported: Vec<_> = servers.iter().flat_map(|server| &server.dangers).collect();
+    let reported: Vec<_> = servers.iter().flat_map(|server| &server.warnings).collect();
     let warnings = lock.core().warnings();
     for warning in &warnings {
         assert!(reported.iter().any(|(_, text)| warning.contains(text)), "{warning}: {reported:?}");
@@ -24,7 +24,7 @@ async fn diagnostics_contain_the_warnings_about_settings() {
     let evicting = Redis::builder().max_memory(1 << 30, "allkeys-lru");
     let nodes = Nodes::start_as(3, &evicting).unwrap();
     let replica = Redis::builder().replica_of(&nodes[0]).start().unwrap();
-    replica.wait_until_copying(&nodes[0], TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&nodes[0], TEST_TIMEOUT).unwrap();
     for (url, needs_persistence) in [
         (format!("redis://{}", nodes[0].address()), false),
         (format!("redlock://{}", nodes.hosts()), true),
@@ -38,7 +38,8 @@ async fn diagnostics_contain_the_warnings_about_settings() {
 #[tokio::test]
 async fn seeds_of_separate_clusters_cause_a_warning() {
     let node = Redis::builder().set("cluster-enabled", "yes");
-    let (other, unused) = (node.start().unwrap(), node.start().unwrap());
+    let other = node.start().unwrap();
+    let unused = node.start().unwrap();
     run_command(&other, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     let cluster = Cluster::start().unwrap();
     let is_up = || run_command(&other, &["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
@@ -58,7 +59,8 @@ async fn sentinels_of_unrelated_primaries_cause_a_warning() {
         let line = format!("{} 127.0.0.1 {} 1", group.name(), primary.port());
         Redis::builder().arg("--sentinel").set("sentinel monitor", line).start().unwrap()
     };
-    let (hosts, name) = (group.hosts(), group.name());
+    let hosts = group.hosts();
+    let name = group.name();
     let other = Redis::start().unwrap();
     let unrelated = monitor(&other);
     let text = warnings(&format!("redis+sentinel://{hosts},{}/{name}", unrelated.address())).await;

@@ -29,7 +29,8 @@ const NAMES: [&str; 16] = [
 ];
 
 pub(crate) async fn listed(lock: &RedisLock, prefix: &str) -> Vec<String> {
-    let (mut names, mut from) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut from = None;
     loop {
         let page = lock.list(prefix, from.as_ref()).await.unwrap();
         names.extend(page.keys.iter().map(|key| key.as_str().to_owned()));
@@ -44,7 +45,8 @@ pub(crate) async fn listed(lock: &RedisLock, prefix: &str) -> Vec<String> {
 
 async fn check_every_operation(url: &str, servers: &[Redis]) {
     let url = format!("{url}prefix=&names=raw&{SLOW_POLLS}");
-    let (lock, other) = (client_at(&url), client_at(&url));
+    let lock = client_at(&url);
+    let other = client_at(&url);
     lock.ping().await.unwrap();
     let mut readers = Vec::new();
     for name in NAMES {

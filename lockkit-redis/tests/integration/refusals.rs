@@ -27,7 +27,7 @@ async fn a_writable_replica_is_refused_unless_acknowledged() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).set("replica-read-only", "no");
     let replica = replica.start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
 
     let lock = client(&replica, "");
     lock.ping().await.unwrap();
@@ -102,6 +102,6 @@ async fn two_primaries_are_refused_but_a_host_that_does_not_respond_is_no_eviden
     assert_eq!([&other, group.primary().unwrap()].map(key_count), [Some(0); 2]);
     assert_works(&client_at(&format!("{url}?acknowledge=separate-stores"))).await;
 
-    unrelated.process().stop().unwrap();
+    unrelated.process().pause().unwrap();
     assert_works(&client_at(&url)).await;
 }

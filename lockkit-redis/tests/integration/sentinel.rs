@@ -108,7 +108,8 @@ async fn wait_for_switch(client: &RedisLock, server: &Redis) {
 async fn a_claim_survives_a_failover_and_fencing_tokens_increase() {
     let group = Sentinels::start().unwrap();
     let (old, new) = servers(&group);
-    let (lock, rival) = (client(&group), client(&group));
+    let lock = client(&group);
+    let rival = client(&group);
     let guard = lock.acquire(Request::new("k").ttl(Duration::from_secs(5))).await.unwrap();
     assert!(stores_claim(old, &guard));
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
@@ -132,7 +133,8 @@ async fn a_claim_survives_a_failover_and_fencing_tokens_increase() {
 async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
     let group = Sentinels::start().unwrap();
     let (old, new) = servers(&group);
-    let (lock, rival) = (client(&group), client(&group));
+    let lock = client(&group);
+    let rival = client(&group);
     let ttl = Duration::from_secs(6);
     let guard = lock.acquire(Request::new("k").ttl(ttl)).await.unwrap();
     // Wait for the deferred write of the fencing token, which would recreate the key on the
@@ -175,9 +177,10 @@ async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
 /// The old primary accepts writes for about ten more seconds, and later discards them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_leaves_the_old_primary_while_it_is_still_writable() {
-    let group = Sentinels::builder().unhurried().start().unwrap();
+    let group = Sentinels::builder().default_periods().start().unwrap();
     let (old, new) = servers(&group);
-    let (lock, idle) = (client(&group), client(&group));
+    let lock = client(&group);
+    let idle = client(&group);
     lock.acquire("k").await.unwrap().release().await.unwrap();
     idle.acquire("k").await.unwrap().release().await.unwrap();
     // Simulate a long-idle client, which no longer watches the sentinels.
@@ -192,7 +195,7 @@ async fn a_client_leaves_the_old_primary_while_it_is_still_writable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscriptions_move_to_the_new_primary() {
     // The old primary keeps the subscription open but publishes no more releases.
-    let group = Sentinels::builder().unhurried().start().unwrap();
+    let group = Sentinels::builder().default_periods().start().unwrap();
     let (old, new) = servers(&group);
     let holder = client(&group);
     let waiter = client_at(&url(&group, SLOW_POLLS));
@@ -222,7 +225,8 @@ async fn subscriptions_move_to_the_new_primary() {
 async fn a_release_sent_to_a_killed_primary_reaches_the_new_one() {
     let group = Sentinels::start().unwrap();
     let (_, new) = servers(&group);
-    let (lock, rival) = (client(&group), client(&group));
+    let lock = client(&group);
+    let rival = client(&group);
     let guard = lock.acquire(Request::new("k").ttl(10 * TTL)).await.unwrap();
     let start = Instant::now();
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
@@ -240,7 +244,8 @@ async fn a_release_sent_to_a_killed_primary_reaches_the_new_one() {
 async fn holder_and_waiter_survive_a_killed_primary() {
     let group = Sentinels::start().unwrap();
     let (old, new) = servers(&group);
-    let (holder, waiter) = (client(&group), client_at(&url(&group, SLOW_POLLS)));
+    let holder = client(&group);
+    let waiter = client_at(&url(&group, SLOW_POLLS));
     let guard = holder.acquire(Request::new("k").ttl(TTL)).await.unwrap();
     let fence_stored = || stored_value(new, "k").is_some_and(|value| value.contains(":f:"));
     eventually(TEST_TIMEOUT, "the fencing token is replicated", fence_stored).await;
@@ -276,7 +281,7 @@ async fn late_writes_on_a_paused_primary_have_no_effect() {
     let guard = lock.acquire("held").await.unwrap();
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
     let batch = Batch::hold(client_at(&url(&group, "op_timeout=1s")), TTL, new).await;
-    old.process().stop().unwrap();
+    old.process().pause().unwrap();
     // This request stays in the old primary's socket buffer and runs when the server resumes.
     let late = lock.try_acquire("late").await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "{late:?}");
@@ -313,7 +318,7 @@ async fn a_grant_from_a_replaced_primary_is_rejected() {
     let lock = client_at(&url(&group, "op_timeout=30s&ttl=120s"));
     let rival = client(&group);
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    old.process().stop().unwrap();
+    old.process().pause().unwrap();
     let late = spawn_waiter(&lock, "k");
     force_failover(&group);
     // The request is not overdue yet, but the client abandons it with the old primary.
@@ -355,7 +360,7 @@ async fn both_clients_work_after_a_failover() {
 async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let group = Sentinels::builder().down_after(Duration::from_secs(30)).start().unwrap();
     let [first, second, third] = group.sentinels() else { panic!("expected three sentinels") };
-    first.process().stop().unwrap();
+    first.process().pause().unwrap();
     second.process().kill().unwrap();
     let lock = client(&group);
     // Waiting for a paused sentinel would take the full request timeout of two seconds.
@@ -363,7 +368,7 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     assert!(is_strictly_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
-    third.process().stop().unwrap();
+    third.process().pause().unwrap();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     // No sentinel is reachable, so the client must reconnect to the last known primary.
     lock.disconnect().await;
@@ -379,7 +384,7 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_reports_the_replica_role_is_not_used() {
-    let group = Sentinels::builder().unhurried().start().unwrap();
+    let group = Sentinels::builder().default_periods().start().unwrap();
     let (primary, replica) = servers(&group);
     let lock = client(&group);
     lock.acquire("k").await.unwrap().release().await.unwrap();

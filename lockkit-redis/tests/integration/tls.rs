@@ -156,11 +156,13 @@ async fn skipping_verification_is_explicit_and_warns() {
 
 #[tokio::test]
 async fn a_mismatch_with_the_server_names_the_remedy() {
-    let (plain, tls) = (Redis::start().unwrap(), Redis::builder().tls().start().unwrap());
+    let plain = Redis::start().unwrap();
+    let tls = Redis::builder().tls().start().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let unrelated = Certificates::make(dir.path()).unwrap();
-    let (plain, ca, tls) =
-        (plain.address(), tls.certificates().unwrap().authority(), tls.address());
+    let plain = plain.address();
+    let ca = tls.certificates().unwrap().authority();
+    let tls = tls.address();
     for (url, hints) in [
         (
             format!("rediss://{tls}?{}", params(&unrelated)),

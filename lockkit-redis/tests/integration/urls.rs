@@ -19,7 +19,8 @@ fn from_client(url: &str) -> RedisLock {
 #[tokio::test]
 async fn every_spelling_of_a_server_selects_the_same_locks() {
     let server = Redis::builder().password("pw").user("app on >p@:w ~* &* +@all").start().unwrap();
-    let (host, socket) = (server.address(), socket(&server));
+    let host = server.address();
+    let socket = socket(&server);
     let holder = client_at(&format!("redis://:pw@{host}/2"));
     let _guard = must_acquire(&holder, long_lived("k")).await;
     for url in [

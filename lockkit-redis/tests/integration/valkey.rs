@@ -16,7 +16,7 @@ async fn valkey_and_its_sentinels_are_identified() {
     assert!(version.starts_with(&format!("{expected} (Valkey")), "{version}");
 
     let members = lock.members().await.unwrap();
-    let count = |role| members.iter().filter(|member| member.what == role).count();
+    let count = |role| members.iter().filter(|member| member.role == role).count();
     // The queried sentinel does not list itself.
     let expected = [1, group.servers().len() - 1, group.sentinels().len() - 1];
     assert_eq!(["primary", "replica", "sentinel"].map(count), expected);

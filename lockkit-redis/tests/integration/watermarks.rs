@@ -53,7 +53,7 @@ async fn an_invalid_value_is_reported_and_kept() {
 async fn writes_wait_for_replicas_and_a_replica_is_not_read() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let connect = || client(&primary, "wait_replicas=1&wait_timeout=600ms");
     connect().raise_watermark(&name(), 7).await.unwrap();
     assert_eq!(on_stored_key(&replica, "HGET", &["value"]), "7");
@@ -64,7 +64,7 @@ async fn writes_wait_for_replicas_and_a_replica_is_not_read() {
         assert!(error.to_string().contains("is a replica"), "{error}");
     }
 
-    replica.process().stop().unwrap();
+    replica.process().pause().unwrap();
     // The second client finds the value already raised, but still not replicated.
     for _ in 0..2 {
         let error = connect().raise_watermark(&name(), 8).await.unwrap_err();
@@ -172,6 +172,6 @@ async fn a_job_warns_if_the_server_may_forget_its_record() {
     run_command(&server, &["CONFIG", "SET", "appendonly", "no"]);
     assert!(job_warnings("not persisted", false).await.contains("appendonly yes"));
     let replica = Redis::builder().replica_of(&server).start().unwrap();
-    replica.wait_until_copying(&server, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&server, TEST_TIMEOUT).unwrap();
     assert!(job_warnings("failover", true).await.contains("wait_replicas"));
 }

@@ -37,7 +37,7 @@ impl KeySnapshot {
 
     /// The mode of an existing claim that is incompatible with `wanted`, if any.
     fn incompatible_mode(&self, wanted: Mode) -> Option<Mode> {
-        self.groups.iter().map(|group| group.mode).find(|mode| !mode.same_family(wanted))
+        self.groups.iter().map(|group| group.mode).find(|mode| !mode.is_compatible(wanted))
     }
 
     /// Whether existing claims block a claim of the mode `wanted`. This only predicts whether the
@@ -47,7 +47,7 @@ impl KeySnapshot {
     /// [`Error::Configuration`] if the key is in use in an incompatible mode.
     pub(crate) fn blocks(&self, key: &Key, wanted: Mode) -> Result<bool> {
         if let Some(other) = self.incompatible_mode(wanted) {
-            return Err(Error::other_family(key, other, wanted));
+            return Err(Error::incompatible_modes(key, other, wanted));
         }
         Ok(self.free_in(wanted).is_some())
     }
@@ -114,7 +114,8 @@ mod tests {
     fn group(mode_code: i64, claims: i64, first_expiry: i64, last_expiry: i64) -> ModeGroup {
         let mode = crate::common::table::decode_mode(mode_code).unwrap();
         let token = Some(Token::new());
-        let (fence, since) = (7 - mode_code, 10);
+        let fence = 7 - mode_code;
+        let since = 10;
         ModeGroup {
             mode_code,
             mode,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use lockkit_core::listing::behind;
+use lockkit_core::listing::prefix_end;
 use lockkit_core::{Cursor, Error, Key, Page, Result};
 
 use super::table::TableName;
@@ -12,7 +12,7 @@ pub(crate) const PAGE_SIZE: usize = 500;
 
 /// Returns the range of the names that start with `prefix` and have not been listed yet.
 pub(crate) fn remaining_names(prefix: &str, from: Option<&Cursor>) -> Range<Vec<u8>> {
-    from.map_or(prefix.as_bytes(), Cursor::as_bytes).to_vec()..behind(prefix.as_bytes())
+    from.map_or(prefix.as_bytes(), Cursor::as_bytes).to_vec()..prefix_end(prefix.as_bytes())
 }
 
 /// Converts the first [`PAGE_SIZE`] names of a range, in ascending order.

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::listing::behind;
+use lockkit_core::listing::prefix_end;
 use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 
 use crate::common::table::TableName;
@@ -54,8 +54,9 @@ impl SqlAdmin {
         options: &SqlOptions,
         table: &TableName,
     ) -> Self {
-        let (client, strategy, dialect) =
-            (Arc::clone(client), Arc::clone(strategy), client.dialect);
+        let strategy = Arc::clone(strategy);
+        let dialect = client.dialect;
+        let client = Arc::clone(client);
         let list = LIST[usize::from(dialect == Dialect::MySql)];
         let list = list.replace("{t}", table.as_str()).replace("{limit}", &PAGE_SIZE.to_string());
         let list = Statement::new(dialect, &list, &["from", "until"]);
@@ -98,7 +99,7 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
-        let until = behind(prefix.as_bytes());
+        let until = prefix_end(prefix.as_bytes());
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
         let response = self.client.execute(&self.list, &args, deadline).await;

@@ -17,7 +17,7 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
     capabilities.limited_strategy = (strategy != Strategy::Table).then(|| strategy.name());
     capabilities.inspection = true;
     capabilities.forced_release = true;
-    capabilities.least_version = Some(match dialect {
+    capabilities.min_version = Some(match dialect {
         Dialect::Postgres => "10",
         Dialect::MySql => "MySQL 8.0 or MariaDB 10.5",
     });
@@ -50,13 +50,13 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
                 Dialect::Postgres => {
                     capabilities.fencing = Fencing::Strict;
                     capabilities.shared = true;
-                    capabilities.least_version =
+                    capabilities.min_version =
                         Some(if strategy == Strategy::Advisory { "14" } else { "13" });
                 }
                 Dialect::MySql => {
                     capabilities.fencing = Fencing::UnlessClockStepsBack;
                     capabilities.shared = strategy == Strategy::ForUpdate;
-                    capabilities.least_version = Some("MySQL 8.0 or MariaDB 10.6");
+                    capabilities.min_version = Some("MySQL 8.0 or MariaDB 10.6");
                 }
             }
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::{Deadline, Error, Result, Server, Work};
+use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::{Deadline, Error, OperationCounter, Result, Server};
 
 use crate::server::client::Client;
 use crate::server::deployment::incarnation::Found;
@@ -81,7 +81,7 @@ pub(crate) async fn explain_denial(client: &Client, denied: Error, deadline: Dea
     let found = client.execute_on_other_table(Request::Text(&find_owner), deadline);
     let Ok(result) = client.within(deadline, found).await else { return denied };
     let Some(Ok(owner)) = result.rows.first().map(|row| row.ascii(0)) else { return denied };
-    denied.about(&format!(
+    denied.context(&format!(
         "the lock table is owned by `{}`; if logins rotate, give lockkit's tables to their common \
          role with `REASSIGN OWNED`, and make each login use it with `ALTER ROLE login SET role`",
         owner.escape_debug()
@@ -135,18 +135,20 @@ async fn read_server(
     server.clock = row.clock(1, sent);
     server.work = match client.dialect {
         Dialect::Postgres => {
-            u64::try_from(written).ok().map(|done| Work { done, what: "bytes of log" })
+            u64::try_from(written).ok().map(|done| OperationCounter { done, what: "bytes of log" })
         }
         Dialect::MySql => {
             let statement = Statement::new(client.dialect, STATEMENT_COUNT, &[]);
             let response = client.execute(&statement, &[], deadline).await?;
             let count = response.result.rows.first().and_then(|row| row.ascii(1).ok());
-            count.and_then(|n| n.parse().ok()).map(|done| Work { done, what: "statements" })
+            count
+                .and_then(|n| n.parse().ok())
+                .map(|done| OperationCounter { done, what: "statements" })
         }
     };
     if client.connector.is_pooled() {
         let text = "a connection pooler is between this client and the server";
-        server.facts.push(("pooler", text.to_owned()));
+        server.details.push(("pooler", text.to_owned()));
     }
     let mut conn = client.pool.acquire(deadline).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);

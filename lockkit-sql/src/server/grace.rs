@@ -6,8 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lockkit_core::internal::{Finding, GracePeriod, Incarnation, Sighting};
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Finding, GracePeriod, Incarnation, Outcome, Sighting};
 use lockkit_core::{BootInstant, Deadline, Error, Result};
 use tokio::sync::Mutex;
 
@@ -62,7 +61,7 @@ impl Grace {
 
     /// See [`GracePeriod::check`].
     pub(crate) fn check(&self) -> Result<()> {
-        self.period.check().map_err(|error| error.about(self.client.connector.address()))
+        self.period.check().map_err(|error| error.context(self.client.connector.address()))
     }
 
     /// Handles the incarnations that new connections have found. `connect` provides a connection.

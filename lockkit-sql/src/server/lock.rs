@@ -74,7 +74,8 @@ impl SqlLock {
             config.warnings.iter().for_each(|warning| core.warn(warning.as_str()));
             Candidate::all(&config, core)
         };
-        let (timeout, settings) = (config.connect.connect_timeout, config.settings.clone());
+        let timeout = config.connect.connect_timeout;
+        let settings = config.settings.clone();
         Self::new(config.dialect, candidates, timeout, settings, &config.options)
     }
 
@@ -150,7 +151,8 @@ impl SqlLock {
             ));
         }
         if !u64::try_from(options.pool).is_ok_and(|pool| POOL_SIZES.contains(&pool)) {
-            let (min, max) = (POOL_SIZES.start(), POOL_SIZES.end());
+            let min = POOL_SIZES.start();
+            let max = POOL_SIZES.end();
             let text = format!("option `pool` must be from {min} to {max}, not {}", options.pool);
             return Err(Error::configuration(text));
         }
@@ -233,7 +235,8 @@ impl DistributedLock for SqlLock {
     }
 
     fn bare(&self, key: Key) -> Bare {
-        let (client, baseline) = (Arc::clone(&self.client), Arc::clone(&self.baseline));
+        let client = Arc::clone(&self.client);
+        let baseline = Arc::clone(&self.baseline);
         let order = RequestOrder::new();
         let deadline = self.core.background_deadline();
         Bare::new(&self.core, async move { baseline.write(&client, &key, &order, deadline).await })

@@ -11,8 +11,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::{Listener, OnDemand};
-use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
+use lockkit_core::support::{
+    Backoff, Disconnect, Listener, Mutex, OnDemand, Reconnect, keep_connected,
+};
 use lockkit_core::{Bell, Key, Wake};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -183,7 +184,8 @@ impl Reconnect for &Poller {
         let Ok(mut conn) = self.connector.open().await else { return Disconnect::Failed };
         let mut on_error = Disconnect::Failed;
         let mut uncommitted_since = None;
-        let (mut notified, mut notified_at) = (Vec::<(Key, i64)>::new(), Instant::now());
+        let mut notified = Vec::<(Key, i64)>::new();
+        let mut notified_at = Instant::now();
         loop {
             let Some((rows, interval)) = self.awaited() else {
                 uncommitted_since = None;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::{Listener, OnDemand, step_by_step};
-use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
+use lockkit_core::support::{
+    Backoff, Disconnect, Listener, Mutex, OnDemand, Reconnect, keep_connected, step_by_step,
+};
 use lockkit_core::{Bell, Key, Wake};
 use sqlx::postgres::{PgListener, PgPool, PgPoolOptions};
 use tokio::time::{Instant, timeout_at};

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use lockkit_core::Server;
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 
 use crate::server::deployment::Report;
 use crate::server::driver::connection::{Purpose, ServerProperties};
@@ -40,7 +40,7 @@ fn describe(name: &str, properties: &ServerProperties, report: &Report) -> Serve
     let mut server = Server::new(name);
     server.clock = properties.clock;
     let role = if properties.is_primary { "accepts writes" } else { "is read-only" };
-    server.facts.push(("role", role.to_owned()));
+    server.details.push(("role", role.to_owned()));
     for finding in &report.findings {
         // Only a primary's settings decide whether a grant is replicated.
         let is_about_role = matches!(finding.check, Check::Replication | Check::Replica);

@@ -59,7 +59,8 @@ impl Watermarks {
         options: &SqlOptions,
         lock_table: TableName,
     ) -> Self {
-        let (schema, migrate) = (options.schema.clone(), options.migrate);
+        let schema = options.schema.clone();
+        let migrate = options.migrate;
         Self { client, core, lock_table, schema, migrate, last_found: Mutex::default() }
     }
 
@@ -170,7 +171,8 @@ impl Watermarks {
     }
 
     pub(crate) async fn raise(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
-        let (client, dialect) = (&self.client, self.client.dialect);
+        let client = &self.client;
+        let dialect = self.client.dialect;
         // A refusal that begins during a job must not cost its record.
         if !client.has_held() && !client.connector.is_approved() {
             Box::pin(client.approve(client.connect(deadline), deadline)).await?;
@@ -294,7 +296,8 @@ impl Watermarks {
     /// Describes what keeps jobs from recording their runs, or endangers the records, with the
     /// remedy. It changes nothing.
     pub(crate) async fn diagnose(&self, deadline: Deadline) -> Result<Option<String>> {
-        let (dialect, place) = (self.client.dialect, self.locate(deadline).await?);
+        let dialect = self.client.dialect;
+        let place = self.locate(deadline).await?;
         let unusable = |cause: &str| {
             Some(format!("scheduled jobs will not work: {cause}; {}", self.instructions(&place)))
         };
@@ -399,7 +402,8 @@ impl Watermarks {
             Access::Raise => "raise",
             Access::Remove => "remove",
         };
-        let (class, outcome) = (error.class, error.outcome);
+        let class = error.class;
+        let outcome = error.outcome;
         let Some(cause) = cause(&error) else { return error.into() };
         let text =
             format!("cannot {operation} the watermark: {cause}; {}", self.instructions(place));

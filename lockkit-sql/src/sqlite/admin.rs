@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::listing::behind;
-use lockkit_core::support::redact_path;
+use lockkit_core::listing::prefix_end;
+use lockkit_core::support::{Check, Finding, Level, Status, redact_path};
 use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
@@ -50,7 +49,7 @@ impl AdminOps for Client {
                 .bind(&db.boot.id[..])
                 .bind(now)
                 .bind(from.to_vec())
-                .bind(behind(prefix.as_bytes()))
+                .bind(prefix_end(prefix.as_bytes()))
                 .bind(i64::try_from(PAGE_SIZE).unwrap_or(i64::MAX))
         };
         let keys =
@@ -60,7 +59,8 @@ impl AdminOps for Client {
 
     /// Releases the unexpired claims that `which` selects, and returns whether there were any.
     async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
-        let (name, boot) = (key.as_str().as_bytes(), &self.db.boot.id[..]);
+        let name = key.as_str().as_bytes();
+        let boot = &self.db.boot.id[..];
         if self.db.uses_versions() {
             let row = self.read_version(key, deadline).await?;
             let Some(row) = row.filter(|row| is_selected(which, row.version, row.token)) else {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::{Listener, OnDemand};
+use lockkit_core::support::{Listener, OnDemand};
 use lockkit_core::{Bell, Wake};
 
 use crate::sqlite::client::Client;

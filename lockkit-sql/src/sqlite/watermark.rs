@@ -51,7 +51,8 @@ impl Client {
 
     /// Describes what keeps jobs from recording their runs, with the remedy. It changes nothing.
     pub(super) async fn diagnose_watermarks(&self, deadline: Deadline) -> Result<Option<String>> {
-        let (statements, may_create) = (&self.db.watermarks, self.db.options.migrate);
+        let statements = &self.db.watermarks;
+        let may_create = self.db.options.migrate;
         let exists = || sqlx::query(statements.exists.sql());
         if may_create || !self.select_watermarks(exists, deadline).await?.is_empty() {
             return Ok(None);

@@ -18,7 +18,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 #[tokio::test]
 async fn two_clients_exclude_each_other() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let mut holder = contend(&one, "k", Mode::Exclusive, 30_000);
     let mut rival = contend(&two, "k", Mode::Exclusive, 30_000);
     let (first, lease) = try_once(&mut holder).await.unwrap();
@@ -37,7 +38,8 @@ async fn two_clients_exclude_each_other() {
 #[tokio::test]
 async fn attempts_on_a_busy_key_write_nothing() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let mut holder = contend(&one, "k", Mode::Exclusive, 30_000);
     try_once(&mut holder).await.unwrap();
     let mut observer = file.raw().await;
@@ -61,7 +63,8 @@ async fn attempts_on_a_busy_key_write_nothing() {
 #[tokio::test]
 async fn a_busy_response_describes_the_holder() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let mut own_claim = claim("k", Mode::Exclusive, Duration::from_secs(30));
     own_claim.label = Some("checkout-7".into());
     let token = own_claim.token;
@@ -157,7 +160,9 @@ async fn holders_do_not_overlap_at_expiry() {
             random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         i64::try_from((random >> 33) % below).unwrap()
     };
-    let (mut holder, mut expires, mut fence) = (0_u64, 0_i64, 0_i64);
+    let mut holder = 0_u64;
+    let mut expires = 0_i64;
+    let mut fence = 0_i64;
     for rival in 1..10_000_u64 {
         let now = expires + next(3) - 1;
         let ttl = 1 + next(3);
@@ -309,7 +314,8 @@ async fn linger_frees_the_key_after_the_given_time() {
 #[tokio::test]
 async fn force_release_removes_only_the_selected_holder() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let key = Key::new("k").unwrap();
     let own_claim = claim("k", Mode::Exclusive, Duration::from_secs(30));
     let token = own_claim.token;
@@ -347,7 +353,9 @@ async fn force_release_removes_only_the_selected_holder() {
 #[tokio::test]
 async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     let file = TempDb::new();
-    let (one, two, three) = (file.lock(), file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
+    let three = file.lock();
     let mut reader = contend(&one, "k", Mode::Shared, 30_000);
     try_once(&mut reader).await.unwrap();
     try_once(&mut contend(&two, "k", Mode::Shared, 30_000)).await.expect("readers should share");
@@ -390,7 +398,8 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
 #[tokio::test]
 async fn permits_are_limited_and_incompatible_modes_rejected() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let mut held: Vec<_> = (0..3).map(|_| contend(&one, "k", permit(3), 30_000)).collect();
     for contender in &mut held {
         try_once(contender).await.unwrap();
@@ -458,7 +467,8 @@ async fn a_dropped_table_is_recreated() {
 #[tokio::test]
 async fn deleting_the_file_ends_its_locks() {
     let file = TempDb::new();
-    let (one, two) = (file.lock(), file.lock());
+    let one = file.lock();
+    let two = file.lock();
     let mut holder = contend(&one, "k", Mode::Exclusive, 30_000);
     let mut waiter = contend(&two, "k", Mode::Exclusive, 30_000);
     let (first, _) = try_once(&mut holder).await.unwrap();

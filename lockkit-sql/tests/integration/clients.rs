@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::*;
-use conformance_tests::{is_on_time, stood_still};
+use conformance_tests::{is_on_time, stall_time};
 use lockkit_core::{
     DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require, Settings,
     Stage, Which,
@@ -37,7 +37,8 @@ async fn works_as_a_trait_object() {
 #[tokio::test]
 async fn the_watchdog_renews_a_short_lease() {
     let file = TempDb::new();
-    let (lock, rival) = (file.lock(), file.lock());
+    let lock = file.lock();
+    let rival = file.lock();
     let ttl = Duration::from_millis(1500);
     let guard = lock.acquire(Request::new("k").ttl(ttl).op_timeout(ttl)).await.unwrap();
     let start = Instant::now();
@@ -52,7 +53,8 @@ async fn the_watchdog_renews_a_short_lease() {
 #[tokio::test]
 async fn a_forced_release_is_detected_at_the_next_renewal() {
     let file = TempDb::new();
-    let (lock, other) = (file.lock(), file.lock());
+    let lock = file.lock();
+    let other = file.lock();
     let guard = lock.acquire(Request::new("k").ttl(Duration::from_secs(3))).await.unwrap();
     let key = guard.key().clone();
     assert!(other.force_release(&key, Which::Fence(guard.fence().unwrap())).await.unwrap());
@@ -81,7 +83,7 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     assert!(error.to_string().contains("has locked the database"), "{error}");
 
     // The first call starts the monitor that records stalls of this process.
-    stood_still(Duration::ZERO);
+    stall_time(Duration::ZERO);
     let longest_gap = Arc::new(AtomicU64::new(0));
     let gap = Arc::clone(&longest_gap);
     let ticker = tokio::spawn(async move {
@@ -105,7 +107,7 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     let limit = baseline.max(timeout) + Duration::from_millis(600);
     assert!(is_on_time(took, limit), "{took:?}, but a plain sleep took {baseline:?}");
     let gap = Duration::from_millis(longest_gap.load(Ordering::Relaxed));
-    assert!(gap < Duration::from_secs(1) + stood_still(took), "the runtime was blocked");
+    assert!(gap < Duration::from_secs(1) + stall_time(took), "the runtime was blocked");
     // If the backend's error is more than 50 ms late, the engine reports its own timeout instead.
     let causes = ["has locked the database", "no response within"];
     assert!(causes.iter().any(|cause| error.to_string().contains(cause)), "{error}");
@@ -187,7 +189,8 @@ async fn handoff_latency(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_wakes_waiters_of_other_clients() {
     let file = TempDb::new();
-    let (lock, waiting) = (file.lock(), slow_polling_client(&file));
+    let lock = file.lock();
+    let waiting = slow_polling_client(&file);
     let mut slowest = Duration::ZERO;
     for round in 0..40 {
         let mode = if round % 2 == 0 { Mode::Exclusive } else { Mode::Shared };
@@ -203,10 +206,12 @@ async fn a_release_wakes_waiters_of_other_clients() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_wakes_waiters_that_use_a_symlink() {
-    let (file, link) = (TempDb::new(), TempDb::new());
+    let file = TempDb::new();
+    let link = TempDb::new();
     // The target does not exist yet.
     std::os::unix::fs::symlink(&file.path, &link.path).unwrap();
-    let (lock, waiting) = (file.lock(), slow_polling_client(&link));
+    let lock = file.lock();
+    let waiting = slow_polling_client(&link);
     waiting.ping().await.unwrap();
     assert!(file.path.is_file());
     for _ in 0..10 {
@@ -222,7 +227,8 @@ async fn a_release_wakes_waiters_that_use_a_symlink() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_commit_wakes_waiters() {
     let file = TempDb::new();
-    let (lock, waiting) = (file.lock(), slow_polling_client(&file));
+    let lock = file.lock();
+    let waiting = slow_polling_client(&file);
     lock.ping().await.unwrap();
     let mut operator = file.raw().await;
     operator.execute("PRAGMA synchronous = FULL").await.unwrap();
@@ -245,8 +251,9 @@ async fn concurrent_increments_are_not_lost() {
     let fences = Arc::new(std::sync::Mutex::new(Vec::new()));
     let tasks: Vec<_> = (0..20)
         .map(|n| {
-            let (lock, counter, fences) =
-                (clients[n % 2].clone(), Arc::clone(&counter), Arc::clone(&fences));
+            let lock = clients[n % 2].clone();
+            let counter = Arc::clone(&counter);
+            let fences = Arc::clone(&fences);
             tokio::spawn(async move {
                 for _ in 0..10 {
                     let request = Request::new("k").timeout(Duration::from_secs(60));
@@ -273,7 +280,8 @@ async fn concurrent_increments_are_not_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_client_has_no_file_open() {
     let file = TempDb::new();
-    let (lock, other) = (file.lock(), file.lock());
+    let lock = file.lock();
+    let other = file.lock();
     let guard = other.acquire("k").await.unwrap();
     let brief = Request::new("k").timeout(Duration::from_millis(100));
     assert!(lock.acquire(brief).await.unwrap_err().is_not_acquired());

@@ -169,7 +169,8 @@ async fn a_hard_linked_file_is_rejected() {
 #[tokio::test]
 #[ignore = "full tier: disk"]
 async fn a_mount_of_the_file_alone_is_refused() {
-    let (file, container) = (TempDb::new(), tempfile::tempdir().unwrap());
+    let file = TempDb::new();
+    let container = tempfile::tempdir().unwrap();
     file.lock().ping().await.unwrap();
 
     let path = container.path().join("a b.db");

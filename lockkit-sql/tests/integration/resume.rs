@@ -85,7 +85,8 @@ async fn assert_resume_works(lock: &dyn DistributedLock) {
 #[tokio::test]
 async fn sqlite_changes_only_the_resumed_claim() {
     for strategy in [Strategy::Table, Strategy::Version] {
-        let (db, mut options) = (TempDb::new(), SqliteOptions::default());
+        let db = TempDb::new();
+        let mut options = SqliteOptions::default();
         options.strategy = strategy;
         let lock = SqliteLock::open_with(&db.path, Settings::default(), options).unwrap();
         assert_resume_works(&lock).await;
@@ -94,7 +95,8 @@ async fn sqlite_changes_only_the_resumed_claim() {
 
 #[tokio::test]
 async fn a_claim_in_a_deleted_file_is_not_resumed() {
-    let (db, key) = (TempDb::new(), Key::new("k").unwrap());
+    let db = TempDb::new();
+    let key = Key::new("k").unwrap();
     let lock = db.lock();
     let (mut holder, token) = contend(&lock, &key, Mode::Exclusive, "");
     try_once(&mut holder).await.unwrap();
@@ -128,7 +130,8 @@ mod servers {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_token_does_not_match_inside_a_label() {
         for db in Db::start_both() {
-            let (lock, key) = (db.client("op_timeout=5s"), Key::new(KEY).unwrap());
+            let lock = db.client("op_timeout=5s");
+            let key = Key::new(KEY).unwrap();
             let label = "w".repeat(60);
             let (mut holder, _) = contend(&lock, &key, Mode::Exclusive, &label);
             try_once(&mut holder).await.unwrap();
@@ -141,7 +144,8 @@ mod servers {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_demoted_primary_resumes_nothing() {
-        let (db, key) = (Db::MariaDb(MariaDb::start().unwrap()), Key::new(KEY).unwrap());
+        let db = Db::MariaDb(MariaDb::start().unwrap());
+        let key = Key::new(KEY).unwrap();
         for (strategy, _) in LEASE_STRATEGIES {
             let lock = db.client(&format!("strategy={strategy}"));
             let (mut holder, token) = contend(&lock, &key, Mode::Exclusive, "");
@@ -158,7 +162,8 @@ mod servers {
     /// `version` reads the row first, and a resume before its write leaves the version unchanged.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_forced_release_of_the_old_token_spares_a_claim_resumed_meanwhile() {
-        let (db, key) = (Db::Postgres(Postgres::start().unwrap()), Key::new(KEY).unwrap());
+        let db = Db::Postgres(Postgres::start().unwrap());
+        let key = Key::new(KEY).unwrap();
         let lock = db.client("strategy=version&op_timeout=20s");
         let (mut holder, token) = contend(&lock, &key, Mode::Exclusive, "");
         try_once(&mut holder).await.unwrap();

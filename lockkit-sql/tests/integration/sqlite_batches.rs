@@ -86,7 +86,8 @@ async fn a_batch_does_not_extend_the_claims_of_a_replaced_file() {
     for strategy in STRATEGIES {
         let file = TempDb::new();
         let lock = open(&file, strategy);
-        let (old, also_old) = (hold(&lock, ["a", "b"]).await, hold(&lock, ["c"]).await);
+        let old = hold(&lock, ["a", "b"]).await;
+        let also_old = hold(&lock, ["c"]).await;
         let copy = file.dir.path().join("copy.db");
         let backup = sqlx::query("VACUUM INTO ?1").bind(copy.to_str().unwrap());
         backup.execute(&mut file.raw().await).await.unwrap();

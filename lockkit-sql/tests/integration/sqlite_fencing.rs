@@ -32,7 +32,8 @@ async fn execute(file: &TempDb, sql: String) {
 async fn tokens_increase_after_the_file_is_restored_or_deleted() {
     for (strategy, ..) in COUNTERS {
         let file = TempDb::new();
-        let (lock, backup) = (open(&file, strategy), file.dir.path().join("backup"));
+        let lock = open(&file, strategy);
+        let backup = file.dir.path().join("backup");
         next_token(&lock).await;
         execute(&file, format!("VACUUM INTO '{}'", backup.display())).await;
         let before = next_token(&lock).await;

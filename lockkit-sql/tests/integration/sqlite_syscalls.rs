@@ -21,7 +21,8 @@ fn traced_directory() -> Option<PathBuf> {
 /// Runs the calling test again under `strace`. Each line of the result starts with a thread id.
 fn trace() -> String {
     let dir = tempfile::tempdir().unwrap();
-    let (log, databases) = (dir.path().join("log"), dir.path().join("databases"));
+    let log = dir.path().join("log");
+    let databases = dir.path().join("databases");
     std::fs::create_dir_all(databases.join("corrupt")).unwrap();
     for strategy in ["table", "version"] {
         std::fs::write(databases.join("corrupt").join(strategy), [b'x'; 4096]).unwrap();
@@ -48,7 +49,8 @@ fn open(dir: &Path, strategy: &str) -> SqliteLock {
 }
 
 async fn use_every_operation(dir: &Path, strategy: &str) {
-    let (lock, other) = (open(dir, strategy), open(dir, strategy));
+    let lock = open(dir, strategy);
+    let other = open(dir, strategy);
     let mark_background_thread = async {
         mark("must-not-block");
         Ok(())
@@ -100,7 +102,8 @@ async fn only_a_large_step_of_the_fencing_token_waits_for_the_disk() {
             ("table", "UPDATE sqlite_sequence SET seq = 1; UPDATE lockkit_claims SET id = 1"),
             ("version", "UPDATE lockkit_versions SET version = 1"),
         ] {
-            let (first, second) = (open(&dir, strategy), open(&dir, strategy));
+            let first = open(&dir, strategy);
+            let second = open(&dir, strategy);
             first.acquire("k").await.unwrap().release().await.unwrap();
             let mut connection = raw(&dir.join(strategy)).await;
             connection.execute(rewind).await.unwrap();

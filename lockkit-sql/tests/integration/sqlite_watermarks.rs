@@ -17,7 +17,8 @@ async fn a_reader_follows_a_new_table_and_a_new_file() {
     let name = Key::new("cut-over 'é").unwrap();
     for strategy in ["strategy=table", "strategy=version"] {
         let db = TempDb::new();
-        let (reader, writer) = (client(&db, strategy), client(&db, strategy));
+        let reader = client(&db, strategy);
+        let writer = client(&db, strategy);
         assert_eq!(reader.watermark(&name).await.unwrap(), 0);
         let max = i64::MAX.unsigned_abs();
         for (value, expected) in [(7, 7), (3, 7), (max, max)] {
@@ -32,10 +33,12 @@ async fn a_reader_follows_a_new_table_and_a_new_file() {
 
 #[tokio::test]
 async fn concurrent_first_raises_keep_the_highest_value() {
-    let (db, name) = (TempDb::new(), Key::new("job").unwrap());
+    let db = TempDb::new();
+    let name = Key::new("job").unwrap();
     let mut raises = tokio::task::JoinSet::new();
     for value in 1..=8 {
-        let (lock, name) = (client(&db, "strategy=table"), name.clone());
+        let lock = client(&db, "strategy=table");
+        let name = name.clone();
         raises.spawn(async move { lock.raise_watermark(&name, value).await.unwrap() });
     }
     raises.join_all().await;
@@ -44,7 +47,8 @@ async fn concurrent_first_raises_keep_the_highest_value() {
 
 #[tokio::test]
 async fn watermarks_are_listed_across_pages_and_removed() {
-    let (db, name) = (TempDb::new(), Key::new("job;").unwrap());
+    let db = TempDb::new();
+    let name = Key::new("job;").unwrap();
     let lock = client(&db, "strategy=table");
     assert_eq!(lock.list_watermarks("").await.unwrap(), []);
     assert!(!lock.remove_watermark(&name).await.unwrap());
@@ -61,7 +65,8 @@ async fn watermarks_are_listed_across_pages_and_removed() {
 
 #[tokio::test]
 async fn without_migrate_the_error_gives_the_statement_to_run() {
-    let (db, name) = (TempDb::new(), Key::new("cut-over").unwrap());
+    let db = TempDb::new();
+    let name = Key::new("cut-over").unwrap();
     db.lock().ping().await.unwrap();
     let lock = client(&db, "migrate=false");
     assert_eq!(lock.watermark(&name).await.unwrap(), 0);

@@ -1,7 +1,6 @@
 //! The deployment checks, which `ping` emits as warnings and `servers` returns to `doctor`.
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::support::redact;
+use lockkit_core::support::{Check, Finding, Level, Status, redact};
 use lockkit_core::{Deadline, Result};
 
 use super::preflight::Access;

@@ -80,7 +80,7 @@ mod tests {
 
     fn describe(line: &str, tls: bool) -> String {
         let members = parse(&format!("{line}\nversion=0"), "a:7,b:8,c:1,c:2", tls);
-        let members = members.iter().map(|m| format!("{} {}", m.what, m.addresses.join(" ")));
+        let members = members.iter().map(|m| format!("{} {}", m.role, m.addresses.join(" ")));
         members.collect::<Vec<_>>().join("; ")
     }
 

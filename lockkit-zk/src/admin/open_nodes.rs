@@ -1,8 +1,7 @@
 //! Finds nodes that anyone may change although their parent is private.
 
 use futures_util::future::join_all;
-use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::support::redact;
+use lockkit_core::support::{Check, Finding, Level, Status, redact};
 use zookeeper_client::{Client, Error as ZkError};
 
 use crate::acl::{Inherited, is_open};

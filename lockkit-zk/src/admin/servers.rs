@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::internal::{Check, Finding, Status};
-use lockkit_core::{Deadline, Error, Result, Server, Work};
+use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::{Deadline, Error, OperationCounter, Result, Server};
 
 use super::deployment::Thoroughness;
 use crate::client::{SessionSource, status};
@@ -77,9 +77,9 @@ fn parse_status(address: &str, response: &str) -> Server {
     server.version = version.map(|version| version.escape_debug().to_string());
     server.work = field("Received:")
         .and_then(|received| received.parse().ok())
-        .map(|done| Work { done, what: "requests" });
+        .map(|done| OperationCounter { done, what: "requests" });
     if let Some(mode) = field("Mode:") {
-        server.facts.push(("role", mode.escape_debug().to_string()));
+        server.details.push(("role", mode.escape_debug().to_string()));
     }
     if response.contains("not currently serving") {
         let text = "is not serving requests: it has no leader or is still starting";
@@ -102,9 +102,9 @@ mod tests {
                     Latency min/avg/max: 0/0.0/0\nReceived: 17\nSent: 16\nMode: follower\n";
         let server = parse_status("a:1", response);
         assert_eq!(server.version.as_deref(), Some("3.8.0"));
-        assert_eq!(server.work, Some(Work { done: 17, what: "requests" }));
-        assert_eq!(server.facts, [("role", "follower".to_owned())]);
-        assert_eq!(server.dangers, []);
+        assert_eq!(server.work, Some(OperationCounter { done: 17, what: "requests" }));
+        assert_eq!(server.details, [("role", "follower".to_owned())]);
+        assert_eq!(server.warnings, []);
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
         let forbidden = "srvr is not executed because it is not in the whitelist.\n";
         assert_eq!(parse_status("a:1", forbidden), Server::new("a:1"));
         let down = "This ZooKeeper instance is not currently serving requests\n";
-        assert_eq!(parse_status("a:1", down).dangers.len(), 1);
-        assert_eq!(parse_status("a:1", "Mode: read-only\n").dangers.len(), 1);
+        assert_eq!(parse_status("a:1", down).warnings.len(), 1);
+        assert_eq!(parse_status("a:1", "Mode: read-only\n").warnings.len(), 1);
     }
 }

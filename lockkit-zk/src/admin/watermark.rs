@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use lockkit_core::{Deadline, Key, Reading, Result};
+use lockkit_core::{ClockSample, Deadline, Key, Result};
 use zookeeper_client::{Acls, Client, CreateMode, Error as ZkError};
 
 use super::list::PAGE_SIZE;
@@ -84,7 +84,7 @@ impl Store {
                 Ok((stat, _)) => {
                     let micros = u64::try_from(stat.ctime.saturating_mul(1000)).ok();
                     self.core
-                        .record_store_clock(micros.and_then(|at| Reading::of_micros(at, sent)));
+                        .record_store_clock(micros.and_then(|at| ClockSample::of_micros(at, sent)));
                     // A value whose ACL stays outdated works too, because only its name is read.
                     self.acls.correct(zk, &node, &acl).await?;
                 }

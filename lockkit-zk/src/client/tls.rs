@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use lockkit_core::internal::tls::{Tls, install_provider};
+use lockkit_core::support::tls::{Tls, install_provider};
 use lockkit_core::url::{Address, TlsFiles, TlsPem};
 use lockkit_core::{Core, Error};
 use rustls::pki_types::ServerName;

@@ -98,7 +98,8 @@ impl ZkContender {
     /// Creates the claim's node and lists the queue in one pipeline. The uncontended fast path
     /// skips the listing.
     async fn enqueue(&mut self, session: &Arc<Session>) -> RequestResult<Option<Snapshot>> {
-        let (zk, lock) = (&session.zk, &self.paths.lock);
+        let zk = &session.zk;
+        let lock = &self.paths.lock;
         self.predecessor = None;
         self.watch = None;
         // A retry cannot use the fast path, because an earlier attempt may have left a node.
@@ -224,7 +225,7 @@ impl ZkContender {
             return Ok(None);
         };
         let other = head.parsed.mode;
-        if other.same_family(self.claim.mode) {
+        if other.is_compatible(self.claim.mode) {
             self.incompatible_head = None;
         } else {
             let previous = self.incompatible_head.take().filter(|(name, _)| *name == head.name);
@@ -239,7 +240,7 @@ impl ZkContender {
                 return Ok(None);
             }
             self.dequeue(session).await?;
-            let error = Error::other_family(&self.claim.key, other, self.claim.mode);
+            let error = Error::incompatible_modes(&self.claim.key, other, self.claim.mode);
             return Err(RequestError::from_error(&error, Outcome::Rejected));
         }
         let sequence = head.parsed.sequence;

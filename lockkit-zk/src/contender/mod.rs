@@ -78,7 +78,8 @@ struct Node {
 
 impl Node {
     fn new(session: &Arc<Session>, name: String, stat: &Stat) -> Self {
-        let (czxid, owner) = (stat.czxid, stat.ephemeral_owner);
+        let czxid = stat.czxid;
+        let owner = stat.ephemeral_owner;
         Self { session: Arc::clone(session), name, czxid, owner, uncontended_sequence: None }
     }
 }

@@ -18,7 +18,8 @@ const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ZkContender {
     pub(super) async fn release_with_retries(&mut self) -> Result<Released> {
-        let (mut delete_in_doubt, mut retries) = (false, Retries::default());
+        let mut delete_in_doubt = false;
+        let mut retries = Retries::default();
         loop {
             let Some(session) = self.session_or_report_loss() else {
                 // If an earlier delete request has an unknown outcome, either that request or the
@@ -82,7 +83,8 @@ impl Drop for ZkContender {
     /// keeps their session alive.
     fn drop(&mut self) {
         let Some(session) = self.session() else { return };
-        let (paths, mut owner) = (self.paths.clone(), Arc::clone(&session));
+        let paths = self.paths.clone();
+        let mut owner = Arc::clone(&session);
         let external = self.store.sessions.is_external();
         let reservation = self.reservation.take();
         session.spawn(async move {

@@ -63,7 +63,8 @@ impl ZkContender {
 
     /// Returns the start of a new lease, or `None` if `node` is gone or its session was replaced.
     async fn verify(&self, node: &Node) -> RequestResult<Option<BootInstant>> {
-        let (session, path) = (&node.session, self.paths.path(&node.name));
+        let session = &node.session;
+        let path = self.paths.path(&node.name);
         session.ready().await?;
         let write = self.renewal_write(session);
         let (proof, stat) = pipelined(write, session.zk.check_stat(&path)).await;

@@ -140,7 +140,11 @@ const UUID_LEN: usize = 36;
 
 fn token_prefix(token: Token) -> String {
     let t = token.to_string();
-    let (a, b, c, d, e) = (&t[..8], &t[8..12], &t[12..16], &t[16..20], &t[20..]);
+    let a = &t[..8];
+    let b = &t[8..12];
+    let c = &t[12..16];
+    let d = &t[16..20];
+    let e = &t[20..];
     format!("{PROTECTED_PREFIX}{a}-{b}-{c}-{d}-{e}-")
 }
 

@@ -98,7 +98,8 @@ impl Session {
     /// Continues this session and its claims on a new driver client. Watches and cached state
     /// belong to the old client and are not carried over.
     fn continue_on(&self, opened: Opened) -> Self {
-        let (id, quota) = (Some(opened.zk.session_id().0), self.path_quota.clone());
+        let id = Some(opened.zk.session_id().0);
+        let quota = self.path_quota.clone();
         Self::with_claims(opened, id, quota, self.lease.clone(), Arc::clone(&self.claims))
     }
 
@@ -228,7 +229,8 @@ impl Session {
     /// Waits for the session to terminate, and then marks its claims as lost. The future does not
     /// keep the session open.
     pub(crate) fn report_termination(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (terminated, lease) = (self.terminated(), self.lease.clone());
+        let terminated = self.terminated();
+        let lease = self.lease.clone();
         let is_resumable = self.is_resumable;
         async move {
             let state = terminated.await;

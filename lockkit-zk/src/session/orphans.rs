@@ -31,8 +31,10 @@ pub(crate) fn sweep_periodically(
     session: &Arc<Session>,
     is_resumed: bool,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (terminated, timeout) = (session.terminated(), session.timeout());
-    let (mut states, session) = (session.zk.state_watcher(), Arc::downgrade(session));
+    let terminated = session.terminated();
+    let timeout = session.timeout();
+    let mut states = session.zk.state_watcher();
+    let session = Arc::downgrade(session);
     async move {
         let sweeps = async {
             let mut interval =

@@ -68,10 +68,12 @@ impl QuorumWrites {
         {
             return write.clone();
         }
-        let (zk, acl) = (self.zk.clone(), acl.to_vec());
+        let zk = self.zk.clone();
+        let acl = acl.to_vec();
         let probe = format!("{parent}/lockkit-probe-{}", self.probe);
         let parent = if parent.is_empty() { "/" } else { parent }.to_owned();
-        let (mut states, known) = (connection.states.clone(), connection.session_id);
+        let mut states = connection.states.clone();
+        let known = connection.session_id;
         let write = async move {
             commit_no_op(&zk, &parent).await?;
             let session_id = match known {

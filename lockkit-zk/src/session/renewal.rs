@@ -77,5 +77,5 @@ impl RenewalOps for BatchRenewer {
 /// leader periodically, so the leader may count the timeout from before `sent`.
 pub(super) fn lease(zk: &Client, session: &SharedLease, sent: BootInstant) -> Lease {
     let timeout = zk.session_timeout();
-    Lease::new(sent, timeout).believed_for(timeout * 2 / 3).on(session.clone())
+    Lease::new(sent, timeout).with_validity(timeout * 2 / 3).on(session.clone())
 }

@@ -134,7 +134,8 @@ impl ChangeDetector {
 
 /// Sets a watch on the lock node. The future does not keep the session open.
 pub(crate) fn watch(session: &Arc<Session>, lock: String) -> impl Future<Output = ()> + use<> {
-    let (zk, session) = (session.zk.clone(), Arc::downgrade(session));
+    let zk = session.zk.clone();
+    let session = Arc::downgrade(session);
     async move {
         let mut states = zk.state_watcher();
         states.state();
@@ -195,8 +196,8 @@ mod tests {
     /// The driver can restore only a limited number of watches on reconnect.
     #[test]
     fn the_cache_is_bounded() {
-        let (uncontended, last) =
-            (UncontendedCache::default(), ReleasedNode { sequence: 0, czxid: 0 });
+        let uncontended = UncontendedCache::default();
+        let last = ReleasedNode { sequence: 0, czxid: 0 };
         for n in 0..2 * MAX_LOCKS {
             uncontended.record_release(&format!("/{n}"), last);
         }

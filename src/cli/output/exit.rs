@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::Error;
-use lockkit_core::url::shown;
+use lockkit_core::url::redact_input;
 use rustix::process::Signal;
 
 /// `inspect` and `release`: the key has no matching holder.
@@ -72,7 +72,7 @@ impl Exit {
             _ => INTERNAL,
         };
         let path = path.to_string_lossy();
-        Self::new(code, format!("cannot {action} {}: {error}", shown(&path)))
+        Self::new(code, format!("cannot {action} {}: {error}", redact_input(&path)))
     }
 
     /// An interruption by a signal. `phase` describes the activity, such as "connecting".

@@ -36,7 +36,7 @@ pub(super) enum Report {
     /// Its descendants have exited too, as far as the system can track them.
     AllExited,
     /// Its witness has this process ID. This precedes `Started`, if lockkit has requested a witness.
-    Witness(i32),
+    ExclusionChecker(i32),
 }
 
 impl Report {
@@ -49,7 +49,7 @@ impl Report {
             Self::Stopped(signal) => (3, signal),
             Self::Exited(status) => (4, status),
             Self::AllExited => (5, 0),
-            Self::Witness(pid) => (6, pid),
+            Self::ExclusionChecker(pid) => (6, pid),
         };
         let [a, b, c, d] = value.to_ne_bytes();
         send(socket, [kind, 0, 0, 0, a, b, c, d])
@@ -64,7 +64,7 @@ impl Report {
             3 => Self::Stopped(value),
             4 => Self::Exited(value),
             5 => Self::AllExited,
-            6 => Self::Witness(value),
+            6 => Self::ExclusionChecker(value),
             _ => return None,
         })
     }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
-use lockkit_core::url::shown;
+use lockkit_core::url::redact_input;
 use rustix::process::{Pid, Signal, getppid};
 
 use super::executable::{self, Start};
@@ -112,7 +112,7 @@ pub(crate) fn error_message(command: &OsStr, error: &std::io::Error) -> String {
         Some(name) => {
             format!("cannot run {name}=…: {error}; to set a variable, use `env {name}=… COMMAND`")
         }
-        None => format!("cannot run {}: {error}", shown(&command)),
+        None => format!("cannot run {}: {error}", redact_input(&command)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use lockkit_core::url::shown;
+use lockkit_core::url::redact_input;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
@@ -120,5 +120,5 @@ fn is_program_name(word: &OsStr) -> bool {
 /// Attributes `error` to the command's interpreter or loader.
 fn about(role: &str, program: &OsStr, error: &io::Error) -> io::Error {
     let program = program.to_string_lossy();
-    io::Error::new(error.kind(), format!("its {role} {}: {error}", shown(&program)))
+    io::Error::new(error.kind(), format!("its {role} {}: {error}", redact_input(&program)))
 }

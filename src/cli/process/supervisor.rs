@@ -23,7 +23,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, setsid, waitid
 
 use super::channel::{self, Message, Report};
 use super::descendants::{Descendants, KILL_INTERVAL, KILL_TIMEOUT, SUPERVISOR_NAME};
-use super::witness::Witness;
+use super::witness::ExclusionChecker;
 use super::{exec_shim, orphans, procfs};
 
 /// The internal subcommand that runs [`main`]. Like the [`channel`], it must remain stable.
@@ -36,7 +36,7 @@ const SEPARATE_GROUP: &str = "separate-group";
 /// `pkill -f COMMAND` kill the supervisor too.
 const COMMAND_ON_SOCKET: &str = "command-on-socket";
 
-/// The argument that requests a [`Witness`]. Earlier versions cannot decode its report.
+/// The argument that requests a [`ExclusionChecker`]. Earlier versions cannot decode its report.
 const WITH_WITNESS: &str = "with-witness";
 
 /// The variable in which version 0.1.2 passes a word of the command line.
@@ -93,10 +93,10 @@ fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()>
     // Without `/proc`, orphans could be neither found nor reaped.
     orphans::set_adopting(procfs::is_available());
     // A sender that signals the oldest process first must reach the witness before the command exits.
-    let mut witness = if has_option(WITH_WITNESS) { Witness::start() } else { None };
+    let mut witness = if has_option(WITH_WITNESS) { ExclusionChecker::start() } else { None };
     let mut unreaped = Vec::new();
     if let Some(witness) = &witness {
-        Report::Witness(witness.pid().as_raw_nonzero().get()).send(socket);
+        Report::ExclusionChecker(witness.pid().as_raw_nonzero().get()).send(socket);
         unreaped.push(witness.pid());
     }
     if deadline <= BootInstant::now() {
@@ -109,7 +109,8 @@ fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()>
     let _ = std::env::set_current_dir("/");
 
     let descendants = Descendants { root: Some(getpid()), command: Some(command) };
-    let (mut exit_reported, mut all_reported) = (false, false);
+    let mut exit_reported = false;
+    let mut all_reported = false;
     loop {
         let ready = wait_readable([socket.as_fd(), sigchld.as_fd()], deadline);
         if ready[0] {

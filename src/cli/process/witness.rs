@@ -16,13 +16,13 @@ use super::procfs::{self, Process};
 const PROGRAMS: [&str; 2] = ["/bin/cat", "cat"];
 
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct ExclusionChecker {
     process: Process,
     /// Keeps its standard input open, so that it exits if the supervisor is killed.
     child: Child,
 }
 
-impl Witness {
+impl ExclusionChecker {
     /// Starts a witness with the caller's signal mask. Returns `None` without `/proc` or `cat`.
     pub(super) fn start() -> Option<Self> {
         if !procfs::is_available() {
@@ -42,7 +42,7 @@ impl Witness {
 }
 
 /// Ends the witness without reaping it, so that lockkit can still read its signals.
-impl Drop for Witness {
+impl Drop for ExclusionChecker {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         self.process.signal(Signal::KILL);

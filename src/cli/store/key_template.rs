@@ -19,7 +19,8 @@ pub(crate) struct TemplateContext<'a> {
 /// Expands a template. A placeholder with an empty value is an error: otherwise, machines that are
 /// meant to use different keys would use the same key.
 pub(crate) fn expand(template: &str, context: &TemplateContext<'_>) -> Result<String, Exit> {
-    let (mut key, mut rest) = (String::new(), template);
+    let mut key = String::new();
+    let mut rest = template;
     while let Some(index) = rest.find(['{', '}']) {
         key.push_str(&rest[..index]);
         let (brace, after) = rest[index..].split_at(1);

@@ -2,7 +2,7 @@
 //!
 //! Any text is a valid key, so these mistakes only cause warnings.
 
-use lockkit_core::url::{ConnectUrl, shown};
+use lockkit_core::url::{ConnectUrl, redact_input};
 
 use crate::Key;
 use crate::cli::output::exit::Exit;
@@ -28,7 +28,7 @@ pub(crate) fn describe_url(text: &str, role: &str) -> Option<String> {
         format!(
             "`{}` looks like the URL of a store, but is used as the {role}; to select a store, \
              write `--url` before it",
-            shown(text)
+            redact_input(text)
         )
     })
 }
@@ -57,7 +57,7 @@ pub(crate) fn warn_about_lists(keys: &[String]) {
         let warning = format!(
             "`{}` is used as one key; give --any each key as an argument of its own, as in \
              `--any gpu:0 gpu:1`",
-            shown(key)
+            redact_input(key)
         );
         warnings::print_once(warning.into());
     }

@@ -231,7 +231,7 @@ impl SelectedStore {
     /// Applies the requirements and warnings to a new client of [`url`](Self::url).
     pub(crate) fn prepare(&self, core: &Core) -> Result<(), Exit> {
         self.required_by_flag.enforce(core)?;
-        self.required_by_variable.enforce(core).map_err(|error| error.about(REQUIRE))?;
+        self.required_by_variable.enforce(core).map_err(|error| error.context(REQUIRE))?;
         if let Source::Named(lock) = &self.source {
             lock.require().enforce(core)?;
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockkit_core::internal::MAX_FILE_MIB;
+use lockkit_core::support::MAX_FILE_MIB;
 
 use crate::cli::output::exit::Exit;
 use crate::config::text_file;

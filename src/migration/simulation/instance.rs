@@ -45,7 +45,8 @@ pub(super) async fn run(
     let offset = lock.core().settings().fence_offset;
     loop {
         let claim = Claim::new(Key::new("stock").unwrap(), Mode::Exclusive, TTL);
-        let (token, mut contender) = (claim.token, lock.contend(claim));
+        let token = claim.token;
+        let mut contender = lock.contend(claim);
         let stage = if world.percent(25) { Stage::Try } else { Stage::Wait };
         // A waiter that never gives up turns a deadlock into a lack of progress.
         let grant = loop {

@@ -60,7 +60,8 @@ impl Fleet {
     }
 
     async fn wait_for_grants(&self) {
-        let (target, limit) = (self.history.lock().grants + 3, self.world.now() + TTL * 100);
+        let target = self.history.lock().grants + 3;
+        let limit = self.world.now() + TTL * 100;
         while self.history.lock().grants < target {
             assert!(self.world.now() < limit, "no instance acquires the lock");
             sleep(Duration::from_millis(100)).await;
@@ -82,7 +83,8 @@ impl Fleet {
     }
 
     async fn operate(&mut self, scenario: Scenario) {
-        let (mut side, mut offsets) = (Side::Old, [FenceOffset::ZERO; 2]);
+        let mut side = Side::Old;
+        let mut offsets = [FenceOffset::ZERO; 2];
         let mut offset = FenceOffset::ZERO;
         for _ in 0..ROUNDS {
             self.roll_out(|fleet| side.of(fleet.stores.each_ref()).client(offset)).await;

@@ -24,7 +24,7 @@ struct Script {
 impl Script {
     fn next_lease(&self) -> Lease {
         let age = self.ages[self.responses.fetch_add(1, Ordering::SeqCst)];
-        Lease::new(BootInstant::now() - Duration::from_secs(age), TTL).believed_for(TTL * 2 / 3)
+        Lease::new(BootInstant::now() - Duration::from_secs(age), TTL).with_validity(TTL * 2 / 3)
     }
 }
 

@@ -77,9 +77,11 @@ impl Store {
         &self,
         operation: impl FnOnce(&mut State, BootInstant) -> T + Send + 'static,
     ) -> Result<T> {
-        let (store, world) = (self.clone(), &self.world);
+        let store = self.clone();
+        let world = &self.world;
         let execute = move || {
-            let (mut state, now) = (store.state.lock(), store.world.now());
+            let mut state = store.state.lock();
+            let now = store.world.now();
             state.holder.take_if(|(_, _, expires)| *expires <= now);
             state.queue.retain(|(_, expires)| *expires > now);
             operation(&mut state, now)
@@ -135,7 +137,8 @@ struct ModelContender(Store, Token);
 #[async_trait::async_trait]
 impl Contender for ModelContender {
     async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
-        let (token, lease) = (self.1, Lease::new(self.0.world.now(), TTL));
+        let token = self.1;
+        let lease = Lease::new(self.0.world.now(), TTL);
         let queues = self.0.fair && stage != Stage::Try;
         let attempt = move |state: &mut State, now| {
             let is_next = state.queue.front().is_none_or(|(first, _)| *first == token);
@@ -159,7 +162,8 @@ impl Contender for ModelContender {
     }
 
     async fn renew(&mut self, _: Duration) -> Result<Renewal> {
-        let (token, lease) = (self.1, Lease::new(self.0.world.now(), TTL));
+        let token = self.1;
+        let lease = Lease::new(self.0.world.now(), TTL);
         let renew = move |state: &mut State, now| match &mut state.holder {
             Some((holder, _, expires)) if *holder == token => {
                 *expires = now + TTL;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use conformance_tests::histories::{Fault, Scene};
+use conformance_tests::histories::{Fault, FaultContext};
 use conformance_tests::servers::{Data, Etcd, EtcdCluster, EtcdKey, Started, eventually, until};
 
 use super::{killed, stopped};
@@ -15,11 +15,11 @@ pub(crate) fn cluster<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
     let cluster = started.servers::<EtcdCluster>().unwrap();
     let members = cluster.members();
     let leader = move || eventually("a leader", CATCH_UP_TIMEOUT, || cluster.leader()).unwrap();
-    let random_follower = move |scene: &mut Scene<'_>| {
+    let random_follower = move |scene: &mut FaultContext<'_>| {
         (leader() + 1 + scene.number(members.len() - 1)) % members.len()
     };
-    let partition = move |scene: &mut Scene<'_>, member| {
-        cluster.cut_off(member);
+    let partition = move |scene: &mut FaultContext<'_>, member| {
+        cluster.partition(member);
         scene.wait(500..2_000);
         cluster.heal(member);
     };
@@ -35,7 +35,7 @@ pub(crate) fn cluster<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
         Fault::new("most cut off", move |scene| {
             let member = scene.number(members.len());
             let others = [1, 2].map(|next| (member + next) % members.len());
-            others.iter().for_each(|other| cluster.cut_off(*other));
+            others.iter().for_each(|other| cluster.partition(*other));
             scene.wait(500..2_000);
             others.iter().for_each(|other| cluster.heal(*other));
         }),
@@ -55,10 +55,10 @@ pub(crate) fn cluster<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
 }
 
 /// Replaces the leader while it is paused, so that it still acknowledges keep-alives when it resumes.
-fn depose(cluster: &EtcdCluster, leader: usize, scene: &mut Scene<'_>) {
+fn depose(cluster: &EtcdCluster, leader: usize, scene: &mut FaultContext<'_>) {
     let process = cluster.members()[leader].process();
-    process.stop().unwrap();
-    cluster.cut_off(leader);
+    process.pause().unwrap();
+    cluster.partition(leader);
     cluster.wait_for_other_leader(leader).unwrap();
     process.resume().unwrap();
     scene.wait(500..1_000);
@@ -81,7 +81,7 @@ static FAULT_COUNT: AtomicUsize = AtomicUsize::new(0);
 /// Under load, a previously partitioned leader can lag for as long as clients are writing, because
 /// the new leader searches step by step for the point where their logs diverge. The other members
 /// still serve requests, so the test continues.
-fn wait_for_recovery(cluster: &EtcdCluster, scene: &mut Scene<'_>) {
+fn wait_for_recovery(cluster: &EtcdCluster, scene: &mut FaultContext<'_>) {
     let members = cluster.members();
     let leader = eventually("a leader", 2 * CATCH_UP_TIMEOUT, || cluster.leader()).unwrap();
     let target = members[leader].revision().unwrap();
@@ -118,7 +118,7 @@ fn on_long_claim<'a>(
         keys.retain(|key| key.name().contains("long:"));
         if !keys.is_empty() {
             let claim = &keys[scene.number(keys.len())];
-            scene.take_away(|| act(server, claim));
+            scene.revoke(|| act(server, claim));
         }
     })
 }

@@ -34,7 +34,7 @@ fn lease_deleted(server: &Kubernetes) -> Fault<'_> {
         let names: Vec<_> = names.filter(|name| name.contains("long-")).collect();
         if !names.is_empty() {
             let name = names[scene.number(names.len())];
-            scene.take_away(|| namespace.delete_lease(name).is_ok());
+            scene.revoke(|| namespace.delete_lease(name).is_ok());
         }
     })
 }

@@ -10,7 +10,7 @@ pub(crate) mod sql;
 pub(crate) mod sql_deployment;
 pub(crate) mod zookeeper;
 
-use conformance_tests::histories::{Fault, Scene};
+use conformance_tests::histories::{Fault, FaultContext};
 use conformance_tests::servers::{Data, Process, Started};
 
 /// Builds the faults for a deployment. The string is the lock table's name, for SQL backends.
@@ -21,7 +21,7 @@ fn killed<'a>(name: &'static str, server: impl Fn(usize) -> &'a Process + Send +
     Fault::new(name, move |scene| kill_and_restart(server(scene.number(usize::MAX)), scene))
 }
 
-fn kill_and_restart(server: &Process, scene: &mut Scene<'_>) {
+fn kill_and_restart(server: &Process, scene: &mut FaultContext<'_>) {
     server.kill().unwrap();
     scene.wait(0..500);
     server.start_again(Data::Kept).unwrap();
@@ -32,8 +32,8 @@ fn stopped<'a>(name: &'static str, server: impl Fn(usize) -> &'a Process + Send 
     Fault::new(name, move |scene| pause(server(scene.number(usize::MAX)), scene))
 }
 
-fn pause(server: &Process, scene: &mut Scene<'_>) {
-    server.stop().unwrap();
+fn pause(server: &Process, scene: &mut FaultContext<'_>) {
+    server.pause().unwrap();
     scene.wait(500..2_000);
     server.resume().unwrap();
 }

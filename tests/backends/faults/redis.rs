@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use conformance_tests::histories::{Fault, Scene};
+use conformance_tests::histories::{Fault, FaultContext};
 use conformance_tests::servers::{
     Cluster, Data, Nodes, Process, Redis, Sentinels, Started, eventually,
 };
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) fn standalone<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
     let server = started.servers::<Redis>().unwrap();
     let flushed = Fault::new("claims deleted", move |scene| {
-        scene.take_away(|| server.command(&["FLUSHALL"]).is_ok());
+        scene.revoke(|| server.command(&["FLUSHALL"]).is_ok());
     });
     with_process_faults(move |_| server.process(), vec![flushed, demoted(move |_| server)])
 }
@@ -57,13 +57,13 @@ pub(crate) fn cluster<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
 
 pub(crate) fn sentinels<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
     let group = started.servers::<Sentinels>().unwrap();
-    let settle = move |scene: &mut Scene<'_>| {
+    let settle = move |scene: &mut FaultContext<'_>| {
         if group.wait_until_settled().is_err() {
             scene.note("sentinels did not agree");
         }
     };
     let failover = Fault::new("failover", move |scene| {
-        scene.divide_the_store_if(|scene| {
+        scene.split_brain(|scene| {
             let mut disagreement = Duration::ZERO;
             scene.lose_claims(|scene| disagreement = replace_running_primary(group, scene));
             settle(scene);
@@ -92,7 +92,7 @@ pub(crate) fn sentinels<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
 }
 
 /// Forces a failover. Returns for how long the Sentinels named different primaries.
-fn replace_running_primary(group: &Sentinels, scene: &mut Scene<'_>) -> Duration {
+fn replace_running_primary(group: &Sentinels, scene: &mut FaultContext<'_>) -> Duration {
     let primary_of = |sentinel: &Redis| {
         let address = sentinel.command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", group.name()]);
         address.map(|address| address.texts()).ok()
@@ -118,10 +118,10 @@ fn replace_running_primary(group: &Sentinels, scene: &mut Scene<'_>) -> Duration
 }
 
 /// The primary crashes after its replica has missed every write for one TTL.
-fn promote_lagging_replica(group: &Sentinels, scene: &mut Scene<'_>) {
+fn promote_lagging_replica(group: &Sentinels, scene: &mut FaultContext<'_>) {
     let old = group.primary().unwrap();
     let replica = group.servers().iter().find(|server| server.port() != old.port()).unwrap();
-    replica.process().stop().unwrap();
+    replica.process().pause().unwrap();
     // Otherwise the kernel would buffer the writes for the replica.
     old.command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
     std::thread::sleep(scene.ttl());

@@ -129,7 +129,7 @@ fn failover<D: Database>(servers: &Deployment<D>, connection_held: bool) -> Faul
 fn delete_claims<'a, D: Database>(servers: &'a Deployment<D>, table: &str) -> Fault<'a> {
     let delete = format!("DELETE FROM {table}");
     Fault::new("claims deleted", move |scene| {
-        scene.take_away(|| servers.primary().execute(&delete).is_ok());
+        scene.revoke(|| servers.primary().execute(&delete).is_ok());
     })
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::histories::{Fault, Scene};
+use conformance_tests::histories::{Fault, FaultContext};
 use conformance_tests::servers::{Started, ZookeeperEnsemble, eventually};
 
 use super::{killed, stopped};
@@ -18,8 +18,8 @@ pub(crate) fn ensemble<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
     let members = ensemble.members();
     let leader =
         move || eventually("a leader", 4 * RECOVERY_TIMEOUT, || ensemble.leader()).unwrap();
-    let partition = move |scene: &mut Scene<'_>, member| {
-        ensemble.cut_off(member);
+    let partition = move |scene: &mut FaultContext<'_>, member| {
+        ensemble.partition(member);
         scene.wait(500..3_000);
         ensemble.heal(member);
     };
@@ -45,7 +45,7 @@ pub(crate) fn ensemble<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
             }
         }),
     ];
-    let settle = |scene: &mut Scene<'_>| {
+    let settle = |scene: &mut FaultContext<'_>| {
         if ensemble.settles_within(RECOVERY_TIMEOUT).is_err() {
             scene.note("a member did not catch up");
         }
@@ -63,7 +63,7 @@ fn session_expired(ensemble: &ZookeeperEnsemble) -> Fault<'_> {
         sessions.retain(|(_, nodes)| nodes.iter().any(|node| node.contains("long:")));
         if !sessions.is_empty() {
             let (session, _) = sessions[scene.number(sessions.len())];
-            scene.take_away(|| server.expire(session).is_ok());
+            scene.revoke(|| server.expire(session).is_ok());
         }
     })
 }

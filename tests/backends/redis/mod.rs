@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use conformance_tests::histories::Fault;
 use conformance_tests::servers::{self, Started};
-use conformance_tests::{Midway, Subject, async_trait};
+use conformance_tests::{MidRunFault, Subject, async_trait};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Result};
 use lockkit_redis::RedisLock;
@@ -22,7 +22,7 @@ use crate::leftovers::poll_leftovers;
 pub(crate) struct RedisBackend {
     name: &'static str,
     start: fn() -> servers::Result<Started>,
-    midway: Option<Midway>,
+    midway: Option<MidRunFault>,
     /// Lists the keys and channels under the URL's prefix.
     find_leftovers: fn(&ConnectUrl) -> servers::Result<Vec<String>>,
     concurrency: usize,
@@ -76,15 +76,15 @@ impl Subject for RedisBackend {
         (self.start)().map(Some)
     }
 
-    fn at_a_time(&self) -> usize {
+    fn concurrency(&self) -> usize {
         self.concurrency
     }
 
-    fn brief(&self) -> Duration {
+    fn short_ttl(&self) -> Duration {
         self.short_ttl
     }
 
-    fn midway(&self) -> Option<Midway> {
+    fn midway(&self) -> Option<MidRunFault> {
         self.midway
     }
 
@@ -97,7 +97,7 @@ impl Subject for RedisBackend {
         !["redis-sentinel", "redis-cluster"].contains(&self.name)
     }
 
-    fn has_storm(&self) -> bool {
+    fn has_chaos_test(&self) -> bool {
         self.faults.is_some()
     }
 
@@ -121,5 +121,5 @@ impl Subject for RedisBackend {
 /// Returns the prefix of a case's keys and channels.
 fn prefix(url: &ConnectUrl) -> servers::Result<String> {
     let prefix = url.clone().into_params().text_or_empty("prefix");
-    prefix.ok_or_else(|| servers::Fault::new("each case needs a `prefix` of its own"))
+    prefix.ok_or_else(|| servers::ServerError::new("each case needs a `prefix` of its own"))
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use conformance_tests::Midway;
-use conformance_tests::servers::{Fault, Resp, Result, Sentinels, Started};
+use conformance_tests::MidRunFault;
+use conformance_tests::servers::{Resp, Result, Sentinels, ServerError, Started};
 use lockkit_core::url::ConnectUrl;
 
 use super::{RedisBackend, tcp, with_defaults};
 use crate::faults::redis as faults;
 
 pub(crate) const SENTINEL: RedisBackend = RedisBackend {
-    midway: Some(Midway { name: "failover", act: failover }),
+    midway: Some(MidRunFault { name: "failover", act: failover }),
     find_leftovers,
     // Each new client queries all Sentinels, which costs more CPU than other configurations.
     concurrency: 6,
@@ -21,7 +21,8 @@ pub(crate) const SENTINEL: RedisBackend = RedisBackend {
 fn start() -> Result<Started> {
     // A long `down_after` prevents unplanned failovers when the machine stalls.
     let group = Sentinels::builder().down_after(Duration::from_secs(30)).start()?;
-    let (hosts, name) = (group.hosts(), group.name());
+    let hosts = group.hosts();
+    let name = group.name();
     let url = format!("redis+sentinel://{hosts}/{name}?prefix={{space}}:");
     Ok(Started::new(url, group))
 }
@@ -40,6 +41,6 @@ fn find_leftovers(url: &ConnectUrl) -> Result<Vec<String>> {
     tcp::find_leftovers_on(url, &[primary.parse().map_err(|_| no_primary())?])
 }
 
-fn no_primary() -> Fault {
-    Fault::new("failed to find the primary through the Sentinels")
+fn no_primary() -> ServerError {
+    ServerError::new("failed to find the primary through the Sentinels")
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use conformance_tests::servers::{Fault, Resp, Result};
+use conformance_tests::servers::{Resp, Result, ServerError};
 use lockkit_core::url::ConnectUrl;
 
 use super::prefix;
@@ -13,7 +13,7 @@ pub(crate) fn hosts(url: &ConnectUrl) -> Result<Vec<SocketAddr>> {
     let hosts = hosts.split(',').map(|host| host.parse::<SocketAddr>().ok());
     hosts
         .collect::<Option<_>>()
-        .ok_or_else(|| Fault::new("the URL's hosts must have the form `ip:port`"))
+        .ok_or_else(|| ServerError::new("the URL's hosts must have the form `ip:port`"))
 }
 
 /// Searches all servers in `url`.
@@ -33,7 +33,7 @@ pub(crate) fn find_leftovers_on(url: &ConnectUrl, hosts: &[SocketAddr]) -> Resul
             let page = server.call(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", "1000"])?;
             let page = page.checked()?;
             let [next, keys] = page.members() else {
-                return Err(Fault::new("malformed `SCAN` reply"));
+                return Err(ServerError::new("malformed `SCAN` reply"));
             };
             for key in keys.members() {
                 let kind = server.call(&[&b"TYPE"[..], key.bytes()])?.text();

@@ -1,6 +1,6 @@
 //! Finds leftover keys and subscriptions on a TLS server, using the credentials in the URL.
 
-use conformance_tests::servers::{Fault, Program, Result};
+use conformance_tests::servers::{Program, Result, ServerError};
 use lockkit_core::url::ConnectUrl;
 
 use super::prefix;
@@ -9,7 +9,8 @@ const CLI: Program = Program { name: "redis-cli", package: "redis-tools" };
 
 /// Lists the keys and subscribed channels under the URL's prefix.
 pub(crate) fn find_leftovers(url: &ConnectUrl) -> Result<Vec<String>> {
-    let (connection_args, pattern) = (connection_args(url)?, format!("{}*", prefix(url)?));
+    let connection_args = connection_args(url)?;
+    let pattern = format!("{}*", prefix(url)?);
     let mut leftovers = redis_cli(&connection_args, &["--scan", "--pattern", &pattern])?;
     let channels = redis_cli(&connection_args, &["PUBSUB", "CHANNELS", &pattern])?;
     leftovers.extend(channels.iter().map(|channel| format!("a subscriber of {channel}")));
@@ -22,7 +23,7 @@ fn connection_args(url: &ConnectUrl) -> Result<Vec<String>> {
     let mut file = |name| params.text(name).ok().flatten();
     let files = (file("tls_ca"), file("tls_cert"), file("tls_key"));
     let (Some(authority), Some(certificate), Some(key)) = files else {
-        return Err(Fault::new("the URL needs `tls_ca`, `tls_cert` and `tls_key`"));
+        return Err(ServerError::new("the URL needs `tls_ca`, `tls_cert` and `tls_key`"));
     };
     let rest = url.rest().trim_start_matches('/').split('/').next().unwrap_or_default();
     let parts = rest.split_once('@').and_then(|(user, host)| {
@@ -31,7 +32,7 @@ fn connection_args(url: &ConnectUrl) -> Result<Vec<String>> {
         Some((user, password, host, port))
     });
     let (user, password, host, port) =
-        parts.ok_or_else(|| Fault::new("the URL must contain `user:password@host:port`"))?;
+        parts.ok_or_else(|| ServerError::new("the URL must contain `user:password@host:port`"))?;
     let args = [
         ["--no-auth-warning", "--tls"],
         ["-h", host],

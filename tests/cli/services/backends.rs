@@ -318,7 +318,8 @@ fn sqlite() {
 
 #[test]
 fn migration_after_its_cut_over() {
-    let (old, new) = (Redis::start().unwrap(), Etcd::start().unwrap());
+    let old = Redis::start().unwrap();
+    let new = Etcd::start().unwrap();
     let url = format!("migrate:redis://{}|etcd://{}", old.address(), new.address());
     Cli::new(&url).expect(0, &["migrate", "--cut-over"]);
     Service { url: &url, warns: true, ..DEFAULTS }.check_all_commands();
@@ -326,7 +327,8 @@ fn migration_after_its_cut_over() {
 
 #[test]
 fn a_killed_job_is_retried_where_the_lock_ends_with_its_process() {
-    let (zookeeper, postgres) = (Zookeeper::start().unwrap(), Postgres::start().unwrap());
+    let zookeeper = Zookeeper::start().unwrap();
+    let postgres = Postgres::start().unwrap();
     let advisory = format!("{}?strategy=advisory", postgres.url());
     for url in [format!("zk://{}?ttl=4s", zookeeper.address()), advisory] {
         let cli = Cli::new(&url);

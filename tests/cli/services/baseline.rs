@@ -63,7 +63,8 @@ fn a_slower_store_is_reported_and_can_fail_the_run() {
 fn a_new_warning_is_less_safe_and_reports_omit_the_address_and_password() {
     let server = Redis::start().unwrap();
     server.command(&["ACL", "SETUSER", "app", "on", ">s3cret", "~*", "&*", "+@all"]).unwrap();
-    let (cli, address) = (Cli::new(""), server.address().to_string());
+    let cli = Cli::new("");
+    let address = server.address().to_string();
     let url = format!("cache=redis://app:s3cret@{address}?acknowledge=eviction");
     let args =
         "compare --duration 100ms --tasks 2 --workload uncontended --max-regression 1000000%";

@@ -36,7 +36,8 @@ fn assert_runs_once(sandbox: &Sandbox, words: &[String]) {
 
 #[test]
 fn the_systemd_service_runs_its_job_once() {
-    let (postgres, sandbox) = (Postgres::start().unwrap(), Sandbox::new());
+    let postgres = Postgres::start().unwrap();
+    let sandbox = Sandbox::new();
     sandbox.write("url", &postgres.url());
     let unit = example("nightly-report.service").replace("\\\n", " ");
     let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
@@ -78,7 +79,8 @@ mod kubernetes {
     /// Applies a workload and creates a pod from its `template`, a JSON pointer. Returns the pod's
     /// command, and a sandbox with a kubeconfig for its service account.
     fn deploy(file: &str, template: &str) -> (Sandbox, Vec<String>) {
-        let (server, sandbox) = (Kubernetes::shared().unwrap(), Sandbox::new());
+        let server = Kubernetes::shared().unwrap();
+        let sandbox = Sandbox::new();
         let namespace = server.namespace().unwrap();
         let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
         let path = format!("/api/v1/namespaces/{}", namespace.name());

@@ -141,7 +141,8 @@ fn reports_versions_clocks_and_settings() {
 /// A crash or restart of these servers would lose held locks.
 #[test]
 fn warns_about_non_durable_servers() {
-    let (redis, postgres) = (Redis::start().unwrap(), Postgres::start().unwrap());
+    let redis = Redis::start().unwrap();
+    let postgres = Postgres::start().unwrap();
     let cli = Cli::new("");
     let urls = [format!("redis://{}", redis.address()), postgres.url()];
     for (url, cause) in urls.iter().zip(["`appendonly no`", "`fsync` is off"]) {
@@ -155,7 +156,7 @@ fn warns_about_non_durable_servers() {
 fn detects_a_replica() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, Duration::from_secs(20)).unwrap();
+    replica.wait_until_replicating(&primary, Duration::from_secs(20)).unwrap();
     let cli = Cli::new("");
     let output = cli.start(&["doctor", &format!("redis://{}", replica.address())]).wait();
     assert_ne!(output.code, Some(0));

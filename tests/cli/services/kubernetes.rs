@@ -61,7 +61,8 @@ impl Shell {
 #[test]
 fn a_scheduled_job_runs_once_on_several_hosts() {
     let user = Kubernetes::shared().unwrap().default_namespace().user(&["*"]).unwrap();
-    let (shell, (schedule, at)) = (Shell::new(user.kubeconfig()), daily(2));
+    let shell = Shell::new(user.kubeconfig());
+    let (schedule, at) = daily(2);
     let flags = ["run", "--url", "k8s://default", "--schedule", &schedule, "--tz", "UTC"];
     let command = ["billing", "--", "sh", "-c", "echo $LOCKKIT_SCHEDULED_AT >> bills"];
     let args = [&flags[..], &command].concat();
@@ -74,7 +75,8 @@ fn a_scheduled_job_runs_once_on_several_hosts() {
 
 #[test]
 fn the_namespace_defaults_to_that_of_the_context() {
-    let (own, other) = (namespace(), namespace());
+    let own = namespace();
+    let other = namespace();
     let shell = Shell::new(own.user(&["*"]).unwrap().kubeconfig());
     let job = shell.hold(&["--url", "k8s:"]);
     assert_eq!(own.leases().unwrap().len(), 1);
@@ -156,7 +158,8 @@ fn a_credential_plugin_does_not_get_the_input_of_the_command() {
 
 #[test]
 fn compare_has_a_raw_baseline() {
-    let (cli, url) = (Cli::new(""), new_url());
+    let cli = Cli::new("");
+    let url = new_url();
     let args = ["compare", "--workload", "uncontended", "--duration", "500ms", "--tasks", "2"];
     cli.expect(0, &[&args[..], &["--json", "report", &url]].concat());
     let report: Value = serde_json::from_str(&cli.sandbox.read("report")).unwrap();

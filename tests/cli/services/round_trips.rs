@@ -122,7 +122,7 @@ fn zookeeper() {
     check(&url, server.address(), 6);
 
     let last_transaction = || {
-        let status = server.word("srvr").unwrap();
+        let status = server.four_letter_command("srvr").unwrap();
         let id = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
         usize::from_str_radix(id, 16).unwrap()
     };

@@ -7,7 +7,8 @@ use super::Cli;
 
 #[test]
 fn the_printed_schema_is_sufficient_for_every_strategy() {
-    let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
+    let postgres = Postgres::start().unwrap();
+    let mariadb = MariaDb::start().unwrap();
     let cli = Cli::new("");
     for strategy in ["table", "version", "for-update", "advisory"] {
         let print = |database| cli.expect(0, &["schema", database, "--strategy", strategy]).stdout;

@@ -13,7 +13,7 @@ fn every_command_prints_a_warning_once() {
     const CAUSE: &str = "asynchronous replicas";
     let server = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&server).start().unwrap();
-    replica.wait_until_copying(&server, Duration::from_secs(20)).unwrap();
+    replica.wait_until_replicating(&server, Duration::from_secs(20)).unwrap();
     let url = format!("redis://{}", server.address());
     let cli = Cli::new(&url);
     for (code, args) in [

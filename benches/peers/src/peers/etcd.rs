@@ -45,7 +45,8 @@ impl Baseline {
 #[async_trait]
 impl Locker for Baseline {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
-        let (key, mut client) = (format!("baseline/{}", cycle.key), self.client.clone());
+        let key = format!("baseline/{}", cycle.key);
+        let mut client = self.client.clone();
         loop {
             let free = Compare::version(key.clone(), CompareOp::Equal, 0);
             let put = TxnOp::put(key.clone(), "", Some(PutOptions::new().with_lease(self.lease)));

@@ -35,7 +35,8 @@ impl Baseline {
 #[async_trait]
 impl Locker for Baseline {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
-        let (key, token) = (format!("baseline:{}", cycle.key), lockkit::Token::new().to_string());
+        let key = format!("baseline:{}", cycle.key);
+        let token = lockkit::Token::new().to_string();
         let mut connection = self.connection.clone();
         loop {
             let mut set = redis::cmd("SET");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Etcd, EtcdBuilder, Membership, PEER_PORT_OFFSET};
 use crate::servers::network::{Network, PeerEndpoint};
 use crate::servers::parallel::{in_parallel, restart_if_exited};
-use crate::servers::{Fault, Result, eventually, free_port, on_free_port, ports};
+use crate::servers::{Result, ServerError, eventually, free_port, on_free_port, ports};
 
 /// The smallest cluster that tolerates one failure.
 const MEMBERS: usize = 3;
@@ -173,7 +173,7 @@ impl EtcdCluster {
         // The elected member must also report itself as the leader.
         let leader = majority.filter(|view| views[view.leader].as_ref() == Some(view));
         let leader = leader.map(|view| view.leader);
-        leader.ok_or_else(|| Fault::new(format!("there is no leader: {views:?}")))
+        leader.ok_or_else(|| ServerError::new(format!("there is no leader: {views:?}")))
     }
 
     /// Waits for a leader other than member `old`, and returns its index.
@@ -183,7 +183,11 @@ impl EtcdCluster {
     pub fn wait_for_other_leader(&self, old: usize) -> Result<usize> {
         eventually("another leader", SETTLE_TIMEOUT, || {
             let leader = self.leader()?;
-            if leader == old { Err(Fault::new("the leader has not changed")) } else { Ok(leader) }
+            if leader == old {
+                Err(ServerError::new("the leader has not changed"))
+            } else {
+                Ok(leader)
+            }
         })
     }
 
@@ -195,7 +199,9 @@ impl EtcdCluster {
         eventually("cluster convergence", SETTLE_TIMEOUT, || {
             let views = self.views();
             if views[0].is_none() || views.iter().any(|view| *view != views[0]) {
-                return Err(Fault::new(format!("the members disagree on the leader: {views:?}")));
+                return Err(ServerError::new(format!(
+                    "the members disagree on the leader: {views:?}"
+                )));
             }
             self.members.iter().try_for_each(|member| member.gateway.get("/health").map(drop))
         })
@@ -219,15 +225,14 @@ impl EtcdCluster {
             if settled {
                 Ok(())
             } else {
-                Err(Fault::new(format!("the transfer is incomplete: {views:?}")))
+                Err(ServerError::new(format!("the transfer is incomplete: {views:?}")))
             }
         })
     }
 
     /// Partitions `member` from its peers by silently dropping traffic in both directions. Clients
     /// can still reach all members.
-    #[doc(alias = "partition")]
-    pub fn cut_off(&self, member: usize) {
+    pub fn partition(&self, member: usize) {
         self.network.cut_off(member);
     }
 

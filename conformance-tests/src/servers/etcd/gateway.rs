@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::ROOT;
 use crate::servers::http::{Request, Response};
-use crate::servers::{Fault, Result};
+use crate::servers::{Result, ServerError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,13 +78,14 @@ impl Gateway {
         body: &Value,
         timeout: Duration,
     ) -> Result<Value> {
-        let (path, body) = (format!("/v3/{method}"), body.to_string());
+        let path = format!("/v3/{method}");
+        let body = body.to_string();
         let request = Request { method: "POST", path: &path, authorization: token, body: &body };
         let response = request.send(&self.socket, timeout)?;
         if response.status != 200 {
             return Err(response_error(&response));
         }
-        serde_json::from_str(&response.body).map_err(|error| Fault::new(error.to_string()))
+        serde_json::from_str(&response.body).map_err(|error| ServerError::new(error.to_string()))
     }
 
     /// Returns the cached or a new auth token, or `None` if authentication is disabled.
@@ -100,8 +101,8 @@ impl Gateway {
     }
 }
 
-fn response_error(response: &Response) -> Fault {
+fn response_error(response: &Response) -> ServerError {
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     let text = body["message"].as_str().unwrap_or(&response.body);
-    Fault::new(format!("{text} ({})", response.status))
+    ServerError::new(format!("{text} ({})", response.status))
 }

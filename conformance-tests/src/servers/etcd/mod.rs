@@ -13,7 +13,7 @@ use serde_json::json;
 
 use self::gateway::Gateway;
 use super::certificates::Certificates;
-use super::{Fault, Launch, Process, Program, Result, on_free_port, ports};
+use super::{Launch, Process, Program, Result, ServerError, on_free_port, ports};
 
 pub use cluster::{EtcdCluster, EtcdClusterBuilder};
 pub use store::{EtcdKey, EtcdLease};
@@ -61,10 +61,8 @@ struct Membership {
 
 impl Membership {
     fn standalone(port: u16) -> Self {
-        let (name, peer_url) = (
-            "standalone".to_owned(),
-            format!("http://{}", ports::loopback(port + PEER_PORT_OFFSET)),
-        );
+        let name = "standalone".to_owned();
+        let peer_url = format!("http://{}", ports::loopback(port + PEER_PORT_OFFSET));
         let cluster = format!("{name}={peer_url}");
         Self { name, peer_url, cluster, variables: Vec::new() }
     }
@@ -110,8 +108,10 @@ impl EtcdBuilder {
     fn start_at(&self, port: u16, membership: Membership) -> Result<Etcd> {
         let mut launch = Launch::new(SERVER)?.socket(ADMIN_SOCKET);
         let gateway = Gateway::new(launch.data().join(ADMIN_SOCKET));
-        let certificates =
-            self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
+        let certificates = self
+            .tls
+            .then(|| Certificates::make(launch.persistent_dir()).map(Arc::new))
+            .transpose()?;
         let scheme = if self.tls { "https" } else { "http" };
         let url = format!("{scheme}://{}", ports::loopback(port));
         for (option, value) in [
@@ -157,8 +157,8 @@ impl EtcdBuilder {
         call("auth/role/add", json!({ "name": root }))?;
         call("auth/user/grant", json!({ "user": root, "role": root }))?;
         for User { name, password, prefix } in &self.users {
-            let (key, end) =
-                (BASE64_STANDARD.encode(prefix), BASE64_STANDARD.encode(store::prefix_end(prefix)));
+            let key = BASE64_STANDARD.encode(prefix);
+            let end = BASE64_STANDARD.encode(store::prefix_end(prefix));
             let permission = json!({ "permType": "READWRITE", "key": key, "range_end": end });
             call("auth/user/add", json!({ "name": name, "password": password }))?;
             call("auth/role/add", json!({ "name": name }))?;
@@ -217,7 +217,7 @@ impl Etcd {
     pub fn certificates(&self) -> Result<&Certificates> {
         self.certificates
             .as_deref()
-            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `tls()`"))
     }
 
     /// The superuser's name and password, for servers with authentication enabled.

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use super::Etcd;
-use crate::servers::{Fault, Result, until};
+use crate::servers::{Result, ServerError, until};
 
 /// A key-value pair with its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +72,8 @@ impl Etcd {
     /// # Errors
     /// If the server rejects the write or does not respond within 10 s.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: i64) -> Result<i64> {
-        let (key, value) = (BASE64_STANDARD.encode(key), BASE64_STANDARD.encode(value));
+        let key = BASE64_STANDARD.encode(key);
+        let value = BASE64_STANDARD.encode(value);
         let put = json!({ "key": key, "value": value, "lease": lease.to_string() });
         Ok(number(&self.gateway.call("kv/put", &put)?["header"], "revision"))
     }
@@ -137,7 +138,7 @@ impl Etcd {
         let status = self.gateway.call("maintenance/status", &json!({}))?;
         let id = status["header"]["member_id"].as_str().and_then(|id| id.parse::<u64>().ok());
         id.map(|id| format!("{id:x}"))
-            .ok_or_else(|| Fault::new("the status response has no member ID"))
+            .ok_or_else(|| ServerError::new("the status response has no member ID"))
     }
 
     /// Returns the current revision.
@@ -174,7 +175,7 @@ impl Etcd {
                 series_name == name && labels.iter().all(|label| series_labels.contains(label));
             matches.then(|| value.parse::<f64>().ok()).flatten()
         });
-        let missing = || Fault::new(format!("there is no metric `{name}` with {labels:?}"));
+        let missing = || ServerError::new(format!("there is no metric `{name}` with {labels:?}"));
         let first = values.next().ok_or_else(missing)?;
         Ok((first + values.sum::<f64>()) as u64)
     }
@@ -254,7 +255,7 @@ fn parse_key(response: &Value) -> Result<EtcdKey> {
 fn decode_base64(text: &str) -> Result<Vec<u8>> {
     BASE64_STANDARD
         .decode(text)
-        .map_err(|error| Fault::new(format!("invalid base64 {text:?}: {error}")))
+        .map_err(|error| ServerError::new(format!("invalid base64 {text:?}: {error}")))
 }
 
 /// Reads a 64-bit field. The gateway encodes these as strings, and omits them if they are zero.

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::servers::{Fault, Program, Result};
+use crate::servers::{Program, Result, ServerError};
 
 const CURL: Program = Program { name: "curl", package: "curl" };
 
@@ -46,7 +46,8 @@ impl KubeApi {
                 token_file: text("/users/0/user/tokenFile")?.into(),
             })
         };
-        parse().ok_or_else(|| Fault::new(format!("{} is not a test kubeconfig", path.display())))
+        parse()
+            .ok_or_else(|| ServerError::new(format!("{} is not a test kubeconfig", path.display())))
     }
 
     /// Returns the same client with another address, such as that of a proxy.
@@ -110,7 +111,7 @@ impl KubeApi {
         });
         response.filter(|_| output.status.success()).ok_or_else(|| {
             let error = String::from_utf8_lossy(&output.stderr);
-            Fault::new(format!("{method} {path}: {}", error.trim_end()))
+            ServerError::new(format!("{method} {path}: {}", error.trim_end()))
         })
     }
 
@@ -122,7 +123,7 @@ impl KubeApi {
         match self.request(method, path, body)? {
             KubeResponse { status: 200..300, body } => Ok(body),
             KubeResponse { status, body } => {
-                Err(Fault::new(format!("{method} {path}: status {status}: {body}")))
+                Err(ServerError::new(format!("{method} {path}: status {status}: {body}")))
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{CHANGE_TIMEOUT, KubeNamespace, PACKAGE, require};
-use crate::servers::{Fault, Launch, Process, Program, Result, until};
+use crate::servers::{Launch, Process, Program, Result, ServerError, until};
 
 const SCHEDULER: Program = Program { name: "kube-scheduler", package: PACKAGE };
 
@@ -31,7 +31,7 @@ impl KubeNamespace<'_> {
         until("starting `kube-scheduler`", CHANGE_TIMEOUT, || {
             let output = process.output();
             if !process.is_running()? {
-                return Err(Fault::new(format!("the process exited:\n{output}")));
+                return Err(ServerError::new(format!("the process exited:\n{output}")));
             }
             Ok(output.to_lowercase().contains("attempting to acquire leader lease"))
         })?;

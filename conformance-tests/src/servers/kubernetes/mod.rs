@@ -14,8 +14,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{
-    Certificates, Etcd, Fault, Framing, Launch, Process, Program, Proxy, Result, on_free_port,
-    ports,
+    Certificates, Etcd, Framing, Launch, Process, Program, Proxy, Result, ServerError,
+    on_free_port, ports,
 };
 
 pub use api::{KubeApi, KubeResponse};
@@ -68,7 +68,7 @@ impl KubernetesBuilder {
 
     fn start_at(&self, port: u16, etcd: &Etcd) -> Result<(Process, KubeApi, Certificates)> {
         let mut launch = Launch::new(SERVER)?;
-        let directory = launch.lasting().to_owned();
+        let directory = launch.persistent_dir().to_owned();
         let certificates = Certificates::make(&directory)?;
         let admin = KubeApi {
             address: ports::loopback(port),
@@ -150,7 +150,7 @@ impl Kubernetes {
     /// See [`KubernetesBuilder::start`].
     pub fn shared() -> Result<&'static Self> {
         static SHARED: OnceLock<Result<Kubernetes>> = OnceLock::new();
-        SHARED.get_or_init(|| Self::builder().audit().start()).as_ref().map_err(Fault::clone)
+        SHARED.get_or_init(|| Self::builder().audit().start()).as_ref().map_err(ServerError::clone)
     }
 
     /// Starts an instance with the defaults of [`builder`](Self::builder).
@@ -206,13 +206,13 @@ impl Kubernetes {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.process.launch().lasting().join(name)
+        self.process.launch().persistent_dir().join(name)
     }
 }
 
 fn require(program: Program) -> Result<()> {
     program.find().map(drop).map_err(|_| {
-        Fault::new(format!(
+        ServerError::new(format!(
             "`{}` is missing; it is in conda-forge's package `{PACKAGE}` (see docs/internals/testing.md)",
             program.name
         ))

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Kubernetes, api, unique_name};
-use crate::servers::{Fault, Result};
+use crate::servers::{Result, ServerError};
 
 /// A namespace of a [`Kubernetes`] server. Its methods use the admin's credentials.
 #[derive(Debug, Clone)]
@@ -64,7 +64,9 @@ impl<'a> KubeNamespace<'a> {
         match response.status {
             200 => Ok(Some(response.body)),
             404 => Ok(None),
-            status => Err(Fault::new(format!("GET {path}: status {status}: {}", response.body))),
+            status => {
+                Err(ServerError::new(format!("GET {path}: status {status}: {}", response.body)))
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use lockkit_core::support::Mutex;
 use serde_json::{Value, json};
 
 use super::{AUDIT_LOG, CHANGE_TIMEOUT, KubeApi, KubeNamespace, replace_file, unique_name};
-use crate::servers::{Fault, Result, until};
+use crate::servers::{Result, ServerError, until};
 
 const CORE: &str = "/api/v1";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
@@ -97,14 +97,18 @@ impl KubeUser<'_> {
     /// # Errors
     /// If a request fails.
     pub fn rotate_token(&self) -> Result<()> {
-        let (namespace, secret) = (&self.namespace, unique_name("token"));
+        let namespace = &self.namespace;
+        let secret = unique_name("token");
         namespace.create(CORE, "secrets", &json!({ "metadata": { "name": secret } }))?;
         let bound = json!({ "apiVersion": "v1", "kind": "Secret", "name": secret });
         let request = json!({ "spec": { "boundObjectRef": bound, "expirationSeconds": 86_400 } });
         let collection = format!("serviceaccounts/{}/token", self.name);
         let issued = namespace.create(CORE, &collection, &request)?;
         let token = issued["status"]["token"].as_str();
-        replace_file(self.token_file(), token.ok_or_else(|| Fault::new("no token was issued"))?)?;
+        replace_file(
+            self.token_file(),
+            token.ok_or_else(|| ServerError::new("no token was issued"))?,
+        )?;
         let Some(previous) = self.secret.lock().replace(secret) else { return Ok(()) };
         let path = namespace.path(CORE, &format!("secrets/{previous}"));
         namespace.server.admin.call("DELETE", &path, None).map(drop)

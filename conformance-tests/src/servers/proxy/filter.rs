@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkit_core::support::Mutex;
 use lockkit_measure::proxy::{Filter, Item};
 
-use super::{Action, Cut, Framing, Hits, Rule, Toward};
+use super::{Action, Disconnect, Framing, Hits, Rule, Toward};
 
 /// The rules and frame counters that all connections of a proxy share.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ pub(super) struct FrameFilter {
 
 #[derive(Debug, Clone, Copy)]
 enum Substitute {
-    Cut(Cut),
+    Cut(Disconnect),
     Bytes(&'static [u8]),
 }
 

@@ -13,10 +13,10 @@ pub use frames::Framing;
 use lockkit_core::support::Mutex;
 use lockkit_measure::proxy::{self, Counters, Policy};
 #[doc(inline)]
-pub use lockkit_measure::proxy::{Cut, Stale, Toward};
+pub use lockkit_measure::proxy::{Disconnect, Stale, Toward};
 pub use rule::{Action, Hits, Rule};
 
-use super::{Fault, Result, until};
+use super::{Result, ServerError, until};
 
 const FAILED: &str = "the proxy thread has exited";
 
@@ -72,8 +72,7 @@ impl Proxy {
 
     /// Closes all connections and returns their number. To also block new connections, call
     /// [`refuse`](Self::refuse).
-    #[doc(alias = "disconnect")]
-    pub fn cut(&self, cut: Cut) -> usize {
+    pub fn disconnect(&self, cut: Disconnect) -> usize {
         self.inner.cut(cut).expect(FAILED)
     }
 
@@ -110,8 +109,7 @@ impl Proxy {
 
     /// Silently discards data and connection closes, including those already buffered, to simulate
     /// a black hole. New connections are still accepted.
-    #[doc(alias = "blackhole")]
-    pub fn swallow(&self, toward: Toward) {
+    pub fn blackhole(&self, toward: Toward) {
         self.inner.set_policy(toward, Policy::Discard).expect(FAILED);
     }
 
@@ -138,8 +136,7 @@ impl Proxy {
 
     /// Throttles each connection to one byte per `pause`, to simulate an extremely slow network.
     /// This applies to new traffic; zero disables it.
-    #[doc(alias = "throttle")]
-    pub fn drip(&self, toward: Toward, pause: Duration) {
+    pub fn throttle(&self, toward: Toward, pause: Duration) {
         self.inner.set_drip(toward, pause).expect(FAILED);
     }
 
@@ -188,7 +185,9 @@ impl Proxy {
         let result = until("connections", limit, || Ok(self.open() == connections));
         result.map_err(|_| {
             let open = self.open();
-            Fault::new(format!("expected {connections} connections, found {open} after {limit:?}"))
+            ServerError::new(format!(
+                "expected {connections} connections, found {open} after {limit:?}"
+            ))
         })
     }
 

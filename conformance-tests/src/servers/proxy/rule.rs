@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lockkit_core::support::Mutex;
 
-use super::{Cut, Toward};
-use crate::servers::{Fault, Result};
+use super::{Disconnect, Toward};
+use crate::servers::{Result, ServerError};
 
 /// What the proxy does with a matching frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,13 +18,13 @@ pub enum Action {
     /// Delays the frame, and with it all later frames in that direction of the connection.
     Delay(Duration),
     /// Discards the frame and closes the connection. A matching request never reaches the server.
-    Cut(Cut),
+    Cut(Disconnect),
     /// Forwards a request, then closes the connection instead of delivering the response. The
     /// request takes effect, but its outcome is unknown to the client.
     ///
     /// This assumes one response per request. With [`Framing::Raw`](super::Framing::Raw), the next
     /// bytes from the server count as the response.
-    CutAtAnswer(Cut),
+    CutAtAnswer(Disconnect),
     /// Like [`CutAtAnswer`](Self::CutAtAnswer), but keeps the connection open, and delivers these bytes
     /// instead of the response and of every later one.
     ReplaceResponse(&'static [u8]),
@@ -49,8 +49,7 @@ impl Rule {
     }
 
     /// Matches responses and push messages that contain `bytes`.
-    #[doc(alias = "responses")]
-    pub fn answers(bytes: impl Into<Vec<u8>>) -> Self {
+    pub fn responses(bytes: impl Into<Vec<u8>>) -> Self {
         Self { toward: Toward::Client, ..Self::requests(bytes) }
     }
 
@@ -95,7 +94,9 @@ impl Hits {
         if *count >= times {
             return Ok(());
         }
-        Err(Fault::new(format!("expected {times} rule matches, found {count} after {limit:?}")))
+        Err(ServerError::new(format!(
+            "expected {times} rule matches, found {count} after {limit:?}"
+        )))
     }
 
     pub(super) fn increment(&self) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Redis, RedisBuilder, nodes};
-use crate::servers::{Fault, Result, eventually};
+use crate::servers::{Result, ServerError, eventually};
 
 /// The smallest cluster that keeps a majority when one primary fails.
 const PRIMARIES: usize = 3;
@@ -117,7 +117,7 @@ impl Cluster {
     pub fn slot(&self, key: &str) -> Result<u16> {
         let slot = self.nodes[0].command(&["CLUSTER", "KEYSLOT", key])?;
         let slot = slot.number().and_then(|slot| u16::try_from(slot).ok());
-        slot.ok_or_else(|| Fault::new("`CLUSTER KEYSLOT` returned an invalid slot"))
+        slot.ok_or_else(|| ServerError::new("`CLUSTER KEYSLOT` returned an invalid slot"))
     }
 
     /// Returns the index of the node that owns `slot`, according to the first running node.
@@ -128,7 +128,7 @@ impl Cluster {
         let view = self.view_of(self.first_running()?)?;
         let owns_slot = |info: &&NodeInfo| info.slots.iter().any(|&(a, b)| (a..=b).contains(&slot));
         let owner = view.iter().find(owns_slot).map(|info| info.node);
-        owner.ok_or_else(|| Fault::new(format!("slot {slot} has no owner")))
+        owner.ok_or_else(|| ServerError::new(format!("slot {slot} has no owner")))
     }
 
     /// Starts migrating `slot` to node `to`, without moving any keys. The owner now sends `ASK`
@@ -162,8 +162,9 @@ impl Cluster {
     pub fn failover(&self, primary: usize) -> Result<usize> {
         let view = self.view_of(primary)?;
         let replica = view.iter().find(|info| info.primary == Some(primary));
-        let replica =
-            replica.ok_or_else(|| Fault::new("cannot fail over: the primary has no replica"))?.node;
+        let replica = replica
+            .ok_or_else(|| ServerError::new("cannot fail over: the primary has no replica"))?
+            .node;
         self.nodes[replica].command(&["CLUSTER", "FAILOVER"])?;
         self.wait_for_primary(replica)?;
         self.wait_until_settled()?;
@@ -180,7 +181,7 @@ impl Cluster {
                 let view = self.view_of(observer)?;
                 let is_primary = |info: &NodeInfo| info.node == node && !info.slots.is_empty();
                 if !view.iter().any(is_primary) {
-                    return Err(Fault::new(format!("node {observer} sees {view:?}")));
+                    return Err(ServerError::new(format!("node {observer} sees {view:?}")));
                 }
             }
             Ok(())
@@ -202,10 +203,10 @@ impl Cluster {
             let view = self.view_of(i)?;
             let info = node.command(&["CLUSTER", "INFO"])?.text();
             if view.len() != self.nodes.len() || view != first {
-                return Err(Fault::new(format!("node {i} sees {view:?}")));
+                return Err(ServerError::new(format!("node {i} sees {view:?}")));
             }
             if !info.contains("cluster_state:ok") || !info.contains("cluster_slots_ok:16384") {
-                return Err(Fault::new(format!("node {i} is not healthy: {info}")));
+                return Err(ServerError::new(format!("node {i} is not healthy: {info}")));
             }
         }
         for info in &first {
@@ -234,7 +235,7 @@ impl Cluster {
             let slots: Vec<_> = slots.map(|slot| slot.to_string()).collect();
             let slots = slots.iter().map(String::as_str);
             let command: Vec<_> = ["CLUSTER", "ADDSLOTS"].into_iter().chain(slots).collect();
-            node.command(&command).map_err(|_| Fault::new("failed to assign slots"))?;
+            node.command(&command).map_err(|_| ServerError::new("failed to assign slots"))?;
         }
         for (i, replica) in self.nodes[PRIMARIES..].iter().enumerate() {
             // This fails until the replica has discovered its primary.
@@ -277,7 +278,10 @@ impl Cluster {
     }
 
     fn first_running(&self) -> Result<usize> {
-        self.running()?.first().copied().ok_or_else(|| Fault::new("no cluster node is running"))
+        self.running()?
+            .first()
+            .copied()
+            .ok_or_else(|| ServerError::new("no cluster node is running"))
     }
 }
 

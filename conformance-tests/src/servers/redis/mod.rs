@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::certificates::Certificates;
-use super::{Fault, Launch, Process, Program, Result, eventually, on_free_port, ports};
+use super::{Launch, Process, Program, Result, ServerError, eventually, on_free_port, ports};
 
 pub use cluster::{Cluster, ClusterBuilder, SlotMove};
 pub use nodes::Nodes;
@@ -121,9 +121,11 @@ impl RedisBuilder {
     fn start_at(&self, port: u16) -> Result<Redis> {
         let launch = Launch::new(SERVER)?;
         let data = launch.data();
-        let socket = launch.lasting().join("redis.sock");
-        let certificates =
-            self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
+        let socket = launch.persistent_dir().join("redis.sock");
+        let certificates = self
+            .tls
+            .then(|| Certificates::make(launch.persistent_dir()).map(Arc::new))
+            .transpose()?;
         let text = self.configuration(port, &data, &socket, certificates.as_deref());
         let mode = self.sentinel.then_some("--sentinel");
         let launch = launch
@@ -135,7 +137,7 @@ impl RedisBuilder {
         let ready = admin.clone();
         let process = Process::start(launch, move || {
             let reply = ready.connect()?.call(&["PING"])?.checked()?;
-            (reply.text() == "PONG").then_some(()).ok_or_else(|| Fault::new(reply.text()))
+            (reply.text() == "PONG").then_some(()).ok_or_else(|| ServerError::new(reply.text()))
         })?;
         Ok(Redis { process, port, admin, certificates })
     }
@@ -155,8 +157,9 @@ impl RedisBuilder {
         let _ = writeln!(text, "dir {}\nunixsocket {}", data.display(), socket.display());
         if let Some(files) = certificates {
             let (certificate, key) = files.server();
-            let (authority, certificate, key) =
-                (files.authority().display().to_string(), certificate.display(), key.display());
+            let authority = files.authority().display().to_string();
+            let certificate = certificate.display();
+            let key = key.display();
             let _ = writeln!(
                 text,
                 "port 0\ntls-port {port}\ntls-auth-clients yes\ntls-ca-cert-file {authority}\n\
@@ -247,7 +250,7 @@ impl Redis {
     pub fn certificates(&self) -> Result<&Certificates> {
         self.certificates
             .as_deref()
-            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `tls()`"))
     }
 
     /// Runs one command on a new [admin connection](Self::connect).
@@ -315,15 +318,15 @@ impl Redis {
     ///
     /// # Errors
     /// If `limit` elapses first.
-    #[doc(alias = "wait_until_replicating")]
-    pub fn wait_until_copying(&self, primary: &Redis, limit: Duration) -> Result<()> {
+    pub fn wait_until_replicating(&self, primary: &Redis, limit: Duration) -> Result<()> {
         eventually("a replica", limit, || self.check_replicates(primary))
     }
 
     /// Checks that both servers report the replication link. The primary reports it slightly later
     /// than the replica, and streams no writes until then.
     fn check_replicates(&self, primary: &Redis) -> Result<()> {
-        let (replica_port, port) = (self.port.to_string(), primary.port.to_string());
+        let replica_port = self.port.to_string();
+        let port = primary.port.to_string();
         let role = self.command(&["ROLE"])?;
         let connected = matches!(&role.texts()[..], [kind, _, source_port, state, ..]
             if kind == "slave" && *source_port == port && state == "connected");
@@ -333,7 +336,7 @@ impl Redis {
         if connected && listed {
             return Ok(());
         }
-        Err(Fault::new(format!(
+        Err(ServerError::new(format!(
             "server {replica_port} has the role {role:?}, and {port} has {primary_role:?}"
         )))
     }

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::servers::{Fault, Result};
+use crate::servers::{Result, ServerError};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,7 @@ impl Reply {
     /// # Errors
     /// If the reply is a [`Reply::Error`].
     pub fn checked(self) -> Result<Self> {
-        if let Self::Error(text) = self { Err(Fault::new(text)) } else { Ok(self) }
+        if let Self::Error(text) = self { Err(ServerError::new(text)) } else { Ok(self) }
     }
 }
 
@@ -137,8 +137,7 @@ impl Resp {
     ///
     /// # Errors
     /// If `limit` is zero.
-    #[doc(alias = "set_timeout")]
-    pub fn set_limit(&mut self, limit: Duration) -> Result<()> {
+    pub fn set_timeout(&mut self, limit: Duration) -> Result<()> {
         Ok(self.stream.get_ref().set_limit(limit)?)
     }
 
@@ -173,9 +172,11 @@ impl Resp {
     /// See [`call`](Self::call).
     pub fn read(&mut self) -> Result<Reply> {
         let line = self.line()?;
-        let (kind, rest) =
-            line.split_at_checked(1).ok_or_else(|| Fault::new("invalid RESP2: empty line"))?;
-        let number = || rest.parse().map_err(|_| Fault::new(format!("invalid RESP2: {line:?}")));
+        let (kind, rest) = line
+            .split_at_checked(1)
+            .ok_or_else(|| ServerError::new("invalid RESP2: empty line"))?;
+        let number =
+            || rest.parse().map_err(|_| ServerError::new(format!("invalid RESP2: {line:?}")));
         Ok(match kind {
             "+" => Reply::Status(rest.to_owned()),
             "-" => Reply::Error(rest.to_owned()),
@@ -188,15 +189,16 @@ impl Resp {
                 Reply::Bytes(bytes)
             }
             "*" => Reply::Array((0..number()?).map(|_| self.read()).collect::<Result<_>>()?),
-            _ => return Err(Fault::new(format!("invalid RESP2: {line:?}"))),
+            _ => return Err(ServerError::new(format!("invalid RESP2: {line:?}"))),
         })
     }
 
     fn line(&mut self) -> Result<String> {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line)?;
-        let line =
-            line.strip_suffix(b"\r\n").ok_or_else(|| Fault::new("Redis closed the connection"))?;
+        let line = line
+            .strip_suffix(b"\r\n")
+            .ok_or_else(|| ServerError::new("Redis closed the connection"))?;
         Ok(String::from_utf8_lossy(line).into_owned())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::{Redis, RedisBuilder, Reply, nodes};
-use crate::servers::{Fault, Result, eventually};
+use crate::servers::{Result, ServerError, eventually};
 
 const SERVICE_NAME: &str = "mymaster";
 
@@ -63,8 +63,7 @@ impl SentinelsBuilder {
 
     /// Uses Sentinel's default polling periods. The old primary then accepts writes for about ten
     /// seconds after a failover, as in production, instead of about two.
-    #[doc(alias = "default_periods")]
-    pub fn unhurried(mut self) -> Self {
+    pub fn default_periods(mut self) -> Self {
         self.short_periods = false;
         self
     }
@@ -83,7 +82,7 @@ impl SentinelsBuilder {
         }
         // A Sentinel that misses a replica at startup only discovers it at its next `INFO` poll.
         for replica in &servers[1..] {
-            replica.wait_until_copying(&servers[0], BASE_FAILOVER_TIMEOUT)?;
+            replica.wait_until_replicating(&servers[0], BASE_FAILOVER_TIMEOUT)?;
         }
         let mut sentinel = Redis::sentinel()
             .set("sentinel monitor", format!("{SERVICE_NAME} 127.0.0.1 {} 2", servers[0].port()))
@@ -172,7 +171,7 @@ impl Sentinels {
     /// If no Sentinel responds.
     pub fn primary(&self) -> Result<&Redis> {
         let responses = self.sentinels.iter().map(|sentinel| self.primary_of(sentinel));
-        responses.reduce(Result::or).unwrap_or_else(|| Err(Fault::new("no Sentinels")))
+        responses.reduce(Result::or).unwrap_or_else(|| Err(ServerError::new("no Sentinels")))
     }
 
     /// Forces a failover and [waits until the deployment has converged](Self::wait_until_settled).
@@ -186,7 +185,7 @@ impl Sentinels {
 
     /// Forces a failover, and waits only until all Sentinels report the new primary. The old
     /// primary still accepts writes, which will be lost, for about two seconds (ten with the
-    /// [default periods](SentinelsBuilder::unhurried)).
+    /// [default periods](SentinelsBuilder::default_periods)).
     ///
     /// # Errors
     /// If the failover takes longer than 40 s plus [`down_after`](SentinelsBuilder::down_after).
@@ -235,7 +234,7 @@ impl Sentinels {
         for sentinel in self.running(&self.sentinels)? {
             let primary = self.primary_of(sentinel)?;
             if primary.port() == old || primary.role()? != "master" {
-                return Err(Fault::new("a Sentinel does not report a new primary yet"));
+                return Err(ServerError::new("a Sentinel does not report a new primary yet"));
             }
         }
         Ok(())
@@ -262,7 +261,7 @@ impl Sentinels {
     fn check_settled(&self) -> Result<()> {
         let primary = self.primary()?;
         if primary.role()? != "master" {
-            return Err(Fault::new("the reported primary does not have the role `master`"));
+            return Err(ServerError::new("the reported primary does not have the role `master`"));
         }
         let servers = self.running(&self.servers)?;
         for replica in servers.iter().filter(|server| server.port() != primary.port()) {
@@ -275,7 +274,7 @@ impl Sentinels {
             let actual = (field("port"), field("flags"), field("num-other-sentinels"));
             let others = (self.sentinels.len() - 1).to_string();
             if actual != (primary.port().to_string(), "master".to_owned(), others) {
-                return Err(Fault::new(format!(
+                return Err(ServerError::new(format!(
                     "unexpected port, flags or peer count from a Sentinel: {actual:?}"
                 )));
             }
@@ -286,7 +285,9 @@ impl Sentinels {
             });
             let healthy = healthy.count();
             if healthy != servers.len() - 1 {
-                return Err(Fault::new(format!("a Sentinel reports {healthy} healthy replicas")));
+                return Err(ServerError::new(format!(
+                    "a Sentinel reports {healthy} healthy replicas"
+                )));
             }
         }
         Ok(())
@@ -308,7 +309,7 @@ impl Sentinels {
         let mut servers = self.servers.iter();
         let found = servers.find(|server| port == Some(i64::from(server.port())));
         found.ok_or_else(|| {
-            Fault::new(format!("a Sentinel reports an unknown primary: {address:?}"))
+            ServerError::new(format!("a Sentinel reports an unknown primary: {address:?}"))
         })
     }
 }

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::servers::{Fault, Result};
+use crate::servers::{Result, ServerError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -83,9 +83,10 @@ impl Client {
         body.int(0).long(0).int(timeout).long(session).bytes(password).flag(false);
         body.send(&mut stream)?;
         let mut payload = Decoder::read(&mut stream)?;
-        let (_version, timeout) = (payload.int()?, payload.int()?);
+        let _version = payload.int()?;
+        let timeout = payload.int()?;
         if timeout <= 0 {
-            return Err(Fault::new(format!("there is no session {session:#x}")));
+            return Err(ServerError::new(format!("there is no session {session:#x}")));
         }
         Ok(Self { stream, xid: 0 })
     }
@@ -163,7 +164,9 @@ impl Client {
         body.send(&mut self.stream)?;
         loop {
             let mut payload = Decoder::read(&mut self.stream)?;
-            let (response_xid, _zxid, code) = (payload.int()?, payload.long()?, payload.int()?);
+            let response_xid = payload.int()?;
+            let _zxid = payload.long()?;
+            let code = payload.int()?;
             // Skip notifications, which have a different xid.
             if response_xid == xid {
                 return Ok(Response { code, payload });
@@ -197,7 +200,9 @@ impl Response {
     fn checked(self, context: &str) -> Result<Decoder> {
         match self.code {
             0 => Ok(self.payload),
-            code => Err(Fault::new(format!("{context}: ZooKeeper returned error code {code}"))),
+            code => {
+                Err(ServerError::new(format!("{context}: ZooKeeper returned error code {code}")))
+            }
         }
     }
 
@@ -270,6 +275,6 @@ impl Decoder {
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let bytes: Vec<_> = self.0.by_ref().take(N).collect();
-        bytes.try_into().map_err(|_| Fault::new("the ZooKeeper response is truncated"))
+        bytes.try_into().map_err(|_| ServerError::new("the ZooKeeper response is truncated"))
     }
 }

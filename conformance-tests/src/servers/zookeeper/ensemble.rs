@@ -8,7 +8,7 @@ use super::{Membership, Zookeeper, ZookeeperBuilder, four_letter};
 use crate::servers::network::{Network, PeerEndpoint};
 use crate::servers::parallel::{in_parallel, restart_if_exited};
 use crate::servers::{
-    Cut, Fault, Framing, Proxy, Result, eventually, free_port, on_free_port, ports,
+    Disconnect, Framing, Proxy, Result, ServerError, eventually, free_port, on_free_port, ports,
 };
 
 /// The smallest ensemble that tolerates one failure.
@@ -65,12 +65,13 @@ impl ZookeeperEnsembleBuilder {
         let uplinks = (0..MEMBERS).map(uplink).collect::<Result<Vec<_>>>()?;
         let mut servers = String::new();
         for (id, (port, client)) in (1..).zip(peers.iter().zip(&clients)) {
-            let (election, client) =
-                (port + ELECTION_PORT_OFFSET, self.member.admin_address(*client));
+            let election = port + ELECTION_PORT_OFFSET;
+            let client = self.member.admin_address(*client);
             let _ = writeln!(servers, "server.{id}=127.0.0.1:{port}:{election};{client}");
         }
         let members = in_parallel(clients.into_iter().enumerate(), |(member, port)| {
-            let (id, socks_address) = (member + 1, uplinks[member].address());
+            let id = member + 1;
+            let socks_address = uplinks[member].address();
             self.member
                 .start_at(port, Some(&Membership { id, servers: servers.clone(), socks_address }))
         })?;
@@ -130,7 +131,7 @@ impl ZookeeperEnsemble {
         let leaders =
             states.iter().enumerate().filter(|(_, state)| state.is_some_and(|s| s.is_leader));
         let leader = leaders.max_by_key(|(_, state)| **state).map(|(member, _)| member);
-        leader.ok_or_else(|| Fault::new(format!("there is no leader: {states:?}")))
+        leader.ok_or_else(|| ServerError::new(format!("there is no leader: {states:?}")))
     }
 
     /// Waits for a leader other than member `old`, and returns its index.
@@ -140,7 +141,11 @@ impl ZookeeperEnsemble {
     pub fn wait_for_other_leader(&self, old: usize) -> Result<usize> {
         eventually("another leader", SETTLE_TIMEOUT, || {
             let leader = self.leader()?;
-            if leader == old { Err(Fault::new("the leader has not changed")) } else { Ok(leader) }
+            if leader == old {
+                Err(ServerError::new("the leader has not changed"))
+            } else {
+                Ok(leader)
+            }
         })
     }
 
@@ -161,7 +166,7 @@ impl ZookeeperEnsemble {
             let states = self.states();
             let leaders = states.iter().flatten().filter(|state| state.is_leader).count();
             if leaders != 1 || states.iter().any(Option::is_none) {
-                return Err(Fault::new(format!(
+                return Err(ServerError::new(format!(
                     "expected one leader and all members serving: {states:?}"
                 )));
             }
@@ -174,8 +179,7 @@ impl ZookeeperEnsemble {
 
     /// Partitions `member` from its peers by silently dropping traffic in both directions. Clients
     /// can still reach all members.
-    #[doc(alias = "partition")]
-    pub fn cut_off(&self, member: usize) {
+    pub fn partition(&self, member: usize) {
         self.network.cut_off(member);
     }
 
@@ -183,9 +187,9 @@ impl ZookeeperEnsemble {
     /// while the former leader serves its clients until `syncLimit` expires. [`heal`](Self::heal)
     /// ends the partition.
     pub fn depose(&self, leader: usize) {
-        self.cut_off(leader);
+        self.partition(leader);
         for (_, uplink) in self.uplinks.iter().enumerate().filter(|(member, _)| *member != leader) {
-            uplink.cut(Cut::Reset);
+            uplink.disconnect(Disconnect::Reset);
         }
     }
 
@@ -223,7 +227,8 @@ fn query_state(member: &Zookeeper) -> Result<State> {
     let text = four_letter::query(member.admin_address, "srvr", STATUS_TIMEOUT)?;
     let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
     let zxid = value("Zxid: 0x").and_then(|zxid| u64::from_str_radix(zxid, 16).ok());
-    let zxid = zxid.ok_or_else(|| Fault::new(format!("no zxid in the `srvr` response: {text}")))?;
+    let zxid =
+        zxid.ok_or_else(|| ServerError::new(format!("no zxid in the `srvr` response: {text}")))?;
     // The upper 32 bits of a zxid are the epoch.
     Ok(State { epoch: zxid >> 32, is_leader: value("Mode: ") == Some("leader") })
 }

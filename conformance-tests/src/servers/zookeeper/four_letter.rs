@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Zookeeper;
-use crate::servers::{Fault, Result};
+use crate::servers::{Result, ServerError};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -20,9 +20,10 @@ const NOT_SERVING: &str = "not currently serving";
 
 /// Sends one command and returns the complete response.
 pub(super) fn query(address: SocketAddr, word: &str, timeout: Duration) -> Result<String> {
-    let response = round_trip(address, word, timeout).map_err(|e| Fault::from(e).during(word))?;
+    let response =
+        round_trip(address, word, timeout).map_err(|e| ServerError::from(e).during(word))?;
     if response.contains(NOT_SERVING) {
-        return Err(Fault::new(response.trim_end()).during(word));
+        return Err(ServerError::new(response.trim_end()).during(word));
     }
     Ok(response)
 }
@@ -40,7 +41,7 @@ fn round_trip(address: SocketAddr, word: &str, timeout: Duration) -> std::io::Re
 pub(super) fn check_serves(address: SocketAddr, data_dir: &Path) -> Result<()> {
     let configured = query(address, "conf", STARTUP_TIMEOUT)?;
     if !configured.contains(&*data_dir.to_string_lossy()) {
-        return Err(Fault::new(format!("another server is using the port: {configured}")));
+        return Err(ServerError::new(format!("another server is using the port: {configured}")));
     }
     query(address, "srvr", STARTUP_TIMEOUT).map(drop)
 }
@@ -51,8 +52,7 @@ impl Zookeeper {
     ///
     /// # Errors
     /// If the server is not serving or does not respond within 10 s.
-    #[doc(alias = "four_letter_command")]
-    pub fn word(&self, word: &str) -> Result<String> {
+    pub fn four_letter_command(&self, word: &str) -> Result<String> {
         query(self.admin_address, word, TIMEOUT)
     }
 }

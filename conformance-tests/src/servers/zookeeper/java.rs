@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::servers::{Fault, Launch, Program, Result};
+use crate::servers::{Launch, Program, Result, ServerError};
 use crate::util::scratch;
 
 const JAVA: Program = Program { name: "java", package: "default-jre-headless" };
@@ -54,7 +54,7 @@ fn class_path() -> Result<OsString> {
     }
     match JARS.iter().find(|jar| !Path::new(jar).exists()) {
         None => Ok(JARS.join(":").into()),
-        Some(missing) => Err(Fault::new(format!(
+        Some(missing) => Err(ServerError::new(format!(
             "`{missing}` is missing; on Debian it comes with `{PACKAGE}`; set the environment \
              variable `{CLASS_PATH}` to use another installation"
         ))),

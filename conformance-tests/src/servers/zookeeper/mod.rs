@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::certificates::Certificates;
-use super::{Fault, Launch, Process, Result, WallClock, on_free_port, ports};
+use super::{Launch, Process, Result, ServerError, WallClock, on_free_port, ports};
 use client::Client;
 
 pub use ensemble::{ZookeeperEnsemble, ZookeeperEnsembleBuilder};
@@ -117,8 +117,10 @@ impl ZookeeperBuilder {
     fn start_at(&self, port: u16, membership: Option<&Membership>) -> Result<Zookeeper> {
         let launch = java::launch()?;
         let store = launch.data();
-        let certificates =
-            self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
+        let certificates = self
+            .tls
+            .then(|| Certificates::make(launch.persistent_dir()).map(Arc::new))
+            .transpose()?;
         let admin_address = self.admin_address(port);
         let mut text = format!(
             "dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\ntickTime=500\n\
@@ -127,7 +129,7 @@ impl ZookeeperBuilder {
             admin_address.port(),
         );
         if let Some(files) = certificates.as_deref() {
-            text.push_str(&tls_settings(port, files, launch.lasting())?);
+            text.push_str(&tls_settings(port, files, launch.persistent_dir())?);
         }
         if let Some(Membership { servers, .. }) = membership {
             text.push_str(ENSEMBLE_SETTINGS);
@@ -237,7 +239,7 @@ impl Zookeeper {
     pub fn clock(&self) -> Result<&WallClock> {
         self.clock
             .as_ref()
-            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `own_clock()`"))
     }
 
     /// The TLS certificates and keys.
@@ -247,6 +249,6 @@ impl Zookeeper {
     pub fn certificates(&self) -> Result<&Certificates> {
         self.certificates
             .as_deref()
-            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
+            .ok_or_else(|| ServerError::new("the server was started without `tls()`"))
     }
 }

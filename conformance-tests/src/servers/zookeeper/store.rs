@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::client::{Acl, Client};
 use super::{ADMIN_USER, Zookeeper, four_letter};
-use crate::servers::{Fault, Result, until};
+use crate::servers::{Result, ServerError, until};
 
 impl Zookeeper {
     /// Returns the paths of all descendants of `path`, parents first, excluding the `/zookeeper`
@@ -76,12 +76,12 @@ impl Zookeeper {
     /// # Errors
     /// If the metric does not exist, or the server is not serving or does not respond within 10 s.
     pub fn metric(&self, name: &str) -> Result<u64> {
-        let all = self.word("mntr")?;
+        let all = self.four_letter_command("mntr")?;
         let mut lines = all.lines().filter_map(|line| line.split_once('\t'));
         let value = lines.find(|(known, _)| *known == name).map(|(_, value)| value);
         value
             .and_then(|value| value.parse().ok())
-            .ok_or_else(|| Fault::new(format!("there is no metric `{name}`")))
+            .ok_or_else(|| ServerError::new(format!("there is no metric `{name}`")))
     }
 
     /// Returns the number of packets received. Admin requests, including this one, also count.
@@ -103,7 +103,7 @@ impl Zookeeper {
             Ok(last == watches)
         });
         result.map_err(|_| {
-            Fault::new(format!("expected {watches} watches, found {last} after {limit:?}"))
+            ServerError::new(format!("expected {watches} watches, found {last} after {limit:?}"))
         })
     }
 
@@ -156,7 +156,7 @@ pub fn ephemerals(server: SocketAddr) -> Result<Vec<(i64, Vec<String>)>> {
     for line in lines.skip(1).take_while(|line| !line.starts_with("Connections")) {
         if let Some(session) = line.strip_prefix("0x").and_then(|id| id.strip_suffix(':')) {
             let session = u64::from_str_radix(session, 16);
-            let session = session.map_err(|error| Fault::new(error.to_string()))?;
+            let session = session.map_err(|error| ServerError::new(error.to_string()))?;
             found.push((session.cast_signed(), Vec::new()));
         } else if let Some((_, paths)) = found.last_mut() {
             paths.push(line.trim().to_owned());

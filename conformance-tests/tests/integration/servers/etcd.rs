@@ -105,7 +105,7 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
 #[test]
 fn a_paused_server_does_not_respond_until_resumed() {
     let server = Etcd::start().unwrap();
-    server.process().stop().unwrap();
+    server.process().pause().unwrap();
     assert_no_response(server.address(), &["get", "k"]);
     server.process().resume().unwrap();
     etcdctl(server.address(), &["put", "k", "v"]).unwrap();
@@ -116,7 +116,7 @@ fn a_proxy_can_discard_client_requests() {
     let server = Etcd::start().unwrap();
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
     etcdctl(proxy.address(), &["put", "k", "v"]).unwrap();
-    proxy.swallow(Toward::Server);
+    proxy.blackhole(Toward::Server);
     assert_no_response(proxy.address(), &["put", "k", "w"]);
     assert_eq!(server.keys("k").unwrap()[0].value, b"v");
 }
@@ -165,7 +165,9 @@ fn tls_requires_a_client_certificate() {
     let text = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
     let (certificate, key) = files.client();
     let endpoint = format!("--endpoints=https://{}", server.address());
-    let (authority, certificate, key) = (text(files.authority()), text(certificate), text(key));
+    let authority = text(files.authority());
+    let certificate = text(certificate);
+    let key = text(key);
     let ca_args = [&endpoint, "--cacert", &authority];
     let client_cert_args = ["--cert", &certificate, "--key", &key];
     CLI.run(&[&ca_args[..], &client_cert_args, &["put", "k", "v"]].concat()).unwrap();

@@ -55,7 +55,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
     let old = cluster.leader().unwrap();
-    members[old].process().stop().unwrap();
+    members[old].process().pause().unwrap();
     let new = cluster.wait_for_other_leader(old).unwrap();
     let last = others(old).into_iter().find(|member| *member != new).unwrap();
     put(&members[last], "a").unwrap();
@@ -84,7 +84,7 @@ fn a_partitioned_leader_is_replaced_but_stays_reachable() {
     let members = cluster.members();
     let old = cluster.leader().unwrap();
     put(&members[old], "before").unwrap();
-    cluster.cut_off(old);
+    cluster.partition(old);
     let new = cluster.wait_for_other_leader(old).unwrap();
     put(&members[new], "after").unwrap();
     // The old leader responds, but cannot commit writes.
@@ -106,7 +106,7 @@ fn a_partitioned_follower_does_not_affect_the_majority() {
     let members = cluster.members();
     let leader = cluster.leader().unwrap();
     let [isolated, other] = others(leader);
-    cluster.cut_off(isolated);
+    cluster.partition(isolated);
     until("leader loss", TIMEOUT, || {
         Ok(members[isolated].metric("etcd_server_has_leader", &[])? == 0)
     })
@@ -122,7 +122,8 @@ fn a_partitioned_follower_does_not_affect_the_majority() {
         (members[isolated].metric(received, &[]).unwrap(), by_the_others)
     };
     let campaigns = || members[isolated].process().output().matches("became candidate").count();
-    let (before, campaigns_before) = (bytes_received(), campaigns());
+    let before = bytes_received();
+    let campaigns_before = campaigns();
     until("campaigns", TIMEOUT, || Ok(campaigns() >= campaigns_before + 2)).unwrap();
     assert_eq!(bytes_received(), before);
     assert_eq!(cluster.leader().unwrap(), leader);

@@ -21,7 +21,8 @@ fn a_user_has_only_the_chosen_verbs() {
 fn a_kubeconfig_works_through_a_proxy_and_after_a_rotation() {
     let server = Kubernetes::shared().unwrap();
     let namespace = server.namespace().unwrap();
-    let (user, proxy) = (namespace.user(&["list"]).unwrap(), server.proxy().unwrap());
+    let user = namespace.user(&["list"]).unwrap();
+    let proxy = server.proxy().unwrap();
     let api = KubeApi::from_kubeconfig(&user.kubeconfig_via(proxy.address()).unwrap()).unwrap();
     let first = std::fs::read(user.token_file()).unwrap();
     user.rotate_token().unwrap();

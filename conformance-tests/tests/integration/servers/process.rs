@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{
-    Data, Fault, Launch, Process, Program, Redis, Result, free_port, on_free_port, until,
+    Data, Launch, Process, Program, Redis, Result, ServerError, free_port, on_free_port, until,
 };
 use rustix::process::Signal;
 
@@ -68,11 +68,11 @@ fn a_restart_error_omits_the_output_of_earlier_starts() {
 #[test]
 fn a_process_can_be_paused_resumed_and_terminated() {
     let process = start(shell("exec sleep 60")).unwrap();
-    process.stop().unwrap();
+    process.pause().unwrap();
     assert_eq!(state(process.pid()), Some('T'));
     process.resume().unwrap();
     until("resumption", TIMEOUT, || Ok(state(process.pid()) == Some('S'))).unwrap();
-    process.stop().unwrap();
+    process.pause().unwrap();
     let status = process.terminate().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(15));
     assert!(!process.is_running().unwrap());
@@ -82,7 +82,8 @@ fn a_process_can_be_paused_resumed_and_terminated() {
 #[test]
 fn a_restart_keeps_or_clears_the_data() {
     let process = start(shell("exec sleep 60").file("config", "original")).unwrap();
-    let (data, first) = (process.launch().data(), process.pid());
+    let data = process.launch().data();
+    let first = process.pid();
     std::fs::write(data.join("config"), "changed").unwrap();
     let text = |name: &str| std::fs::read_to_string(data.join(name)).unwrap();
     assert!(process.start_again(Data::Kept).unwrap_err().to_string().contains("still running"));
@@ -96,7 +97,8 @@ fn a_restart_keeps_or_clears_the_data() {
 #[test]
 fn drop_kills_the_process_and_removes_its_directory() {
     let process = start(shell("exec sleep 60")).unwrap();
-    let (pid, directory) = (process.pid(), process.launch().lasting().to_owned());
+    let pid = process.pid();
+    let directory = process.launch().persistent_dir().to_owned();
     drop(process);
     assert_eq!(state(pid), None);
     assert!(!directory.exists());
@@ -138,7 +140,8 @@ fn a_server_does_not_outlive_a_killed_test() {
     until("server exit", TIMEOUT, gone).unwrap();
 
     // Creating a directory removes the killed test's directory, but not those of this process.
-    let (first, second) = (shell(""), shell(""));
+    let first = shell("");
+    let second = shell("");
     let removed = || Ok(!std::fs::exists(directory)?);
     until("removal of the directory", TIMEOUT, removed).unwrap();
     assert!(first.data().exists() && second.data().exists());
@@ -154,7 +157,7 @@ fn starts_and_waits_to_be_killed() {
     println!(
         "\nstarted {} {}",
         server.process().pid(),
-        server.process().launch().lasting().display()
+        server.process().launch().persistent_dir().display()
     );
     std::thread::park_timeout(TIMEOUT);
 }
@@ -183,7 +186,7 @@ fn an_address_conflict_is_retried_on_another_port() {
     .unwrap();
     assert_eq!((tried.len(), tried[1]), (2, port));
     let start = Instant::now();
-    let other = on_free_port(|_| Err::<(), _>(Fault::new("something else"))).unwrap_err();
+    let other = on_free_port(|_| Err::<(), _>(ServerError::new("something else"))).unwrap_err();
     assert_eq!(other.to_string(), "something else");
     assert!(start.elapsed() < TIMEOUT);
 }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{
-    Action, Cut, Data, Framing, Proxy, Redis, Reply, Resp, Rule, Toward, until,
+    Action, Data, Disconnect, Framing, Proxy, Redis, Reply, Resp, Rule, Toward, until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,11 +42,11 @@ impl Fixture {
 
 /// Asserts that the connection stays open but receives nothing.
 fn assert_no_response(client: &mut Resp) {
-    client.set_limit(SHORT_WAIT).unwrap();
+    client.set_timeout(SHORT_WAIT).unwrap();
     let start = Instant::now();
     client.read().unwrap_err();
     assert!(start.elapsed() >= SHORT_WAIT, "the connection closed before the read timed out");
-    client.set_limit(TIMEOUT).unwrap();
+    client.set_timeout(TIMEOUT).unwrap();
 }
 
 #[test]
@@ -82,7 +82,9 @@ fn forwards_all_traffic_by_default() {
 #[test]
 fn cut_closes_existing_connections_but_accepts_new_ones() {
     let fixture = Fixture::new();
-    for (cut, kind) in [(Cut::Reset, Some(ErrorKind::ConnectionReset)), (Cut::Finish, None)] {
+    for (cut, kind) in
+        [(Disconnect::Reset, Some(ErrorKind::ConnectionReset)), (Disconnect::Finish, None)]
+    {
         let mut clients = [0; 3].map(|_| TcpStream::connect(fixture.proxy.address()).unwrap());
         for client in &mut clients {
             client.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -90,7 +92,7 @@ fn cut_closes_existing_connections_but_accepts_new_ones() {
             client.read_exact(&mut [0; 7]).unwrap();
         }
         fixture.proxy.wait_until_open(3, TIMEOUT).unwrap();
-        assert_eq!(fixture.proxy.cut(cut), 3);
+        assert_eq!(fixture.proxy.disconnect(cut), 3);
         assert_eq!(fixture.proxy.open(), 0);
         for client in &mut clients {
             let end = client.read(&mut [0; 9]);
@@ -145,10 +147,10 @@ fn buffered_traffic_is_delivered_when_forwarding_resumes() {
 fn discarded_traffic_is_never_delivered() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
-    fixture.proxy.swallow(Toward::Client);
+    fixture.proxy.blackhole(Toward::Client);
     client.send(&["SET", "k", "1"]).unwrap();
     fixture.wait_for("1");
-    fixture.proxy.swallow(Toward::Both);
+    fixture.proxy.blackhole(Toward::Both);
     client.send(&["SET", "k", "2"]).unwrap();
     let mut other = Resp::tcp(fixture.proxy.address()).unwrap();
     other.send(&["SET", "k", "3"]).unwrap();
@@ -168,7 +170,7 @@ fn discarding_also_drops_buffered_traffic() {
     fixture.proxy.hold(Toward::Server);
     client.send(&["SET", "k", "1"]).unwrap();
     until("the request", TIMEOUT, || Ok(fixture.proxy.frames(Toward::Server) == 2)).unwrap();
-    fixture.proxy.swallow(Toward::Server);
+    fixture.proxy.blackhole(Toward::Server);
     fixture.proxy.pass(Toward::Server);
     assert_eq!(client.call(&["GET", "k"]).unwrap(), Reply::Nil);
 }
@@ -203,7 +205,7 @@ fn a_throttled_connection_delivers_one_byte_at_a_time() {
     let mut client = TcpStream::connect(fixture.proxy.address()).unwrap();
     // The pause toward the client is long enough for it to read each byte separately.
     for (toward, pause) in [(Toward::Server, SHORT_WAIT / 10), (Toward::Client, SHORT_WAIT * 3)] {
-        fixture.proxy.drip(toward, pause);
+        fixture.proxy.throttle(toward, pause);
         let start = Instant::now();
         client.write_all(b"PING\r\n").unwrap();
         let mut response = Vec::new();
@@ -217,14 +219,14 @@ fn a_throttled_connection_delivers_one_byte_at_a_time() {
         assert_eq!(response, b"+PONG\r\n");
         assert!(start.elapsed() >= pause * 5, "six bytes must take at least five pauses");
         assert!(toward == Toward::Server || reads > 1, "the response arrived in a single read");
-        fixture.proxy.drip(toward, Duration::ZERO);
+        fixture.proxy.throttle(toward, Duration::ZERO);
     }
 }
 
 #[test]
 fn a_rule_can_disconnect_between_a_request_and_its_response() {
     let fixture = Fixture::new();
-    for cut in [Cut::Reset, Cut::Finish] {
+    for cut in [Disconnect::Reset, Disconnect::Finish] {
         let mut client = fixture.client();
         let mut other = fixture.client();
         let hits = fixture.proxy.rule(Rule::requests("SET").act(Action::CutAtAnswer(cut)).times(1));
@@ -245,7 +247,7 @@ fn a_rule_can_disconnect_between_a_request_and_its_response() {
 fn a_rule_can_disconnect_before_a_request_is_delivered() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
-    fixture.proxy.rule(Rule::requests("SET").act(Action::Cut(Cut::Reset)));
+    fixture.proxy.rule(Rule::requests("SET").act(Action::Cut(Disconnect::Reset)));
     client.call(&["SET", "k", "1"]).unwrap_err();
     assert_eq!(fixture.value(), Reply::Nil);
     fixture.proxy.clear_rules();
@@ -257,7 +259,7 @@ fn a_rule_can_drop_a_single_message() {
     let fixture = Fixture::new();
     let mut subscriber = fixture.client();
     subscriber.call(&["SUBSCRIBE", "c"]).unwrap();
-    let hits = fixture.proxy.rule(Rule::answers("message").act(Action::Lose).times(1));
+    let hits = fixture.proxy.rule(Rule::responses("message").act(Action::Lose).times(1));
     fixture.server.command(&["PUBLISH", "c", "lost"]).unwrap();
     hits.wait(1, TIMEOUT).unwrap();
     fixture.server.command(&["PUBLISH", "c", "delivered"]).unwrap();
@@ -269,7 +271,7 @@ fn rules_count_their_matches() {
     let fixture = Fixture::new();
     let get = fixture.proxy.rule(Rule::requests("GET"));
     let all = fixture.proxy.rule(Rule::requests(""));
-    let responses = fixture.proxy.rule(Rule::answers("x"));
+    let responses = fixture.proxy.rule(Rule::responses("x"));
     let mut client = fixture.client();
     client.call(&["SET", "k", "x"]).unwrap();
     for _ in 0..3 {
@@ -295,7 +297,7 @@ fn raw_framing_forwards_partial_commands() {
     let mut response = [0; 7];
     client.read_exact(&mut response).unwrap();
     assert_eq!(&response, b"+PONG\r\n");
-    proxy.rule(Rule::requests("SET").act(Action::CutAtAnswer(Cut::Finish)));
+    proxy.rule(Rule::requests("SET").act(Action::CutAtAnswer(Disconnect::Finish)));
     client.write_all(b"SET k v\r\n").unwrap();
     assert_eq!(client.read(&mut response).unwrap(), 0);
     assert_eq!(server.command(&["GET", "k"]).unwrap().text(), "v");

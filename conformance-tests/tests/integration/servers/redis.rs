@@ -36,7 +36,7 @@ fn subscribers_receive_messages() {
     assert_eq!(subscribed.texts(), ["subscribe", "c", "1"]);
     server.command(&["PUBLISH", "c", "m"]).unwrap();
     assert_eq!(subscriber.read().unwrap().texts(), ["message", "c", "m"]);
-    subscriber.set_limit(Duration::from_millis(20)).unwrap();
+    subscriber.set_timeout(Duration::from_millis(20)).unwrap();
     subscriber.read().unwrap_err();
 }
 
@@ -65,11 +65,11 @@ fn a_restart_keeps_the_port_and_only_persisted_data() {
 fn a_paused_server_does_not_respond_until_resumed() {
     let server = Redis::start().unwrap();
     let mut connection = tcp(&server);
-    connection.set_limit(Duration::from_millis(100)).unwrap();
-    server.process().stop().unwrap();
+    connection.set_timeout(Duration::from_millis(100)).unwrap();
+    server.process().pause().unwrap();
     connection.call(&["PING"]).unwrap_err();
     server.process().resume().unwrap();
-    connection.set_limit(TIMEOUT).unwrap();
+    connection.set_timeout(TIMEOUT).unwrap();
     assert_eq!(connection.read().unwrap().text(), "PONG");
 }
 
@@ -120,10 +120,12 @@ fn tls_requires_a_client_certificate() {
     let files = server.certificates().unwrap();
     let (certificate, key) = files.client();
     let text = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
-    let (port, authority) = (server.port().to_string(), text(files.authority()));
+    let port = server.port().to_string();
+    let authority = text(files.authority());
     let cli = Program { name: "redis-cli", package: "redis-tools" };
     let with_tls = ["-h", "127.0.0.1", "-p", &port, "--tls", "--cacert", &authority];
-    let (certificate, key) = (text(certificate), text(key));
+    let certificate = text(certificate);
+    let key = text(key);
     let client_cert_args = ["--cert", &certificate, "--key", &key];
     let pong = cli.run(&[&with_tls[..], &client_cert_args, &["PING"]].concat()).unwrap();
     assert_eq!(pong, "PONG\n");

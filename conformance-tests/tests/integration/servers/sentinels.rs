@@ -29,7 +29,7 @@ fn each_failover_swaps_the_primary_and_the_replica() {
         assert_eq!(group.primary().unwrap().port(), new.port());
         assert_eq!(announced(&group), [new.port(); 3]);
         assert_eq!((new.role().unwrap(), old.role().unwrap()), ("master".into(), "slave".into()));
-        old.wait_until_copying(new, Duration::ZERO).unwrap();
+        old.wait_until_replicating(new, Duration::ZERO).unwrap();
         assert_eq!(new.command(&["GET", "k"]).unwrap().text(), "v");
     }
 }
@@ -47,7 +47,7 @@ fn a_killed_primary_is_replaced_and_rejoins_as_a_replica() {
     primary.command(&["SET", "k", "v"]).unwrap();
     killed.process().start_again(Data::Kept).unwrap();
     group.wait_until_settled().unwrap();
-    killed.wait_until_copying(primary, TIMEOUT).unwrap();
+    killed.wait_until_replicating(primary, TIMEOUT).unwrap();
 }
 
 /// A stalled replica aborts a forced failover, and Sentinel does not retry it.
@@ -60,7 +60,7 @@ fn an_aborted_failover_is_retried() {
         let texts = state.texts();
         texts[texts.iter().position(|text| text == "flags").unwrap() + 1].clone()
     };
-    second.process().stop().unwrap();
+    second.process().pause().unwrap();
     std::thread::scope(|scope| {
         let failover = scope.spawn(|| group.begin_failover());
         until("a failover", TIMEOUT, || Ok(flags().contains("failover_in_progress"))).unwrap();
@@ -76,7 +76,7 @@ fn an_aborted_failover_is_retried() {
 /// This split brain makes Sentinel unsafe for locks, so tests must be able to reproduce it.
 #[test]
 fn the_old_primary_accepts_writes_after_a_failover() {
-    let group = Sentinels::builder().unhurried().start().unwrap();
+    let group = Sentinels::builder().default_periods().start().unwrap();
     let old = group.primary().unwrap();
     group.begin_failover().unwrap();
     let new = group.primary().unwrap();

@@ -75,9 +75,9 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
     server.create("/a", "x").unwrap();
     server.process().restart(Data::Kept).unwrap();
     assert_eq!(server.nodes("/").unwrap(), ["/a"]);
-    server.process().stop().unwrap();
+    server.process().pause().unwrap();
     server.process().resume().unwrap();
-    assert_eq!(server.word("ruok").unwrap(), "imok");
+    assert_eq!(server.four_letter_command("ruok").unwrap(), "imok");
     server.process().restart(Data::Emptied).unwrap();
     assert_eq!(server.nodes("/").unwrap(), [""; 0]);
 }
@@ -104,7 +104,8 @@ fn tls_requires_a_client_certificate() {
     let files = server.certificates().unwrap();
     let text = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
     let (certificate, key) = files.client();
-    let (address, authority) = (server.address().to_string(), text(files.authority()));
+    let address = server.address().to_string();
+    let authority = text(files.authority());
     let query_over_tls = |client_cert_args: &[&str]| -> Result<String> {
         let common = ["s_client", "-quiet", "-verify_return_error", "-connect", &address];
         // The server closes the connection after `ruok`, which makes `openssl` exit.

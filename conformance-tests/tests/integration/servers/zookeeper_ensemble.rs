@@ -38,7 +38,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = ensemble.members();
     let old = ensemble.leader().unwrap();
-    members[old].process().stop().unwrap();
+    members[old].process().pause().unwrap();
     let new = ensemble.wait_for_other_leader(old).unwrap();
     let last = others(old).into_iter().find(|member| *member != new).unwrap();
     create_with_retry(&members[last], "/a");
@@ -55,14 +55,17 @@ fn partitioned_members_stay_reachable_but_stop_serving() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = ensemble.members();
     let old = ensemble.leader().unwrap();
-    ensemble.cut_off(old);
+    ensemble.partition(old);
     let new = ensemble.wait_for_other_leader(old).unwrap();
     for other in others(old) {
         create_with_retry(&members[other], &format!("/after{other}"));
     }
     // The old leader is still running, but has no quorum.
-    let not_serving =
-        || Ok(members[old].word("srvr").is_err_and(|e| e.to_string().contains("serving")));
+    let not_serving = || {
+        Ok(members[old]
+            .four_letter_command("srvr")
+            .is_err_and(|e| e.to_string().contains("serving")))
+    };
     until("quorum loss", TIMEOUT, not_serving).unwrap();
     ensemble.heal(old);
     ensemble.wait_until_settled().unwrap();
@@ -71,9 +74,10 @@ fn partitioned_members_stay_reachable_but_stop_serving() {
     let leader = ensemble.leader().unwrap();
     assert_eq!(leader, new);
     let [isolated, other] = others(leader);
-    ensemble.cut_off(isolated);
+    ensemble.partition(isolated);
     create_with_retry(&members[other], "/c");
-    until("quorum loss", TIMEOUT, || Ok(members[isolated].word("srvr").is_err())).unwrap();
+    until("quorum loss", TIMEOUT, || Ok(members[isolated].four_letter_command("srvr").is_err()))
+        .unwrap();
     assert_eq!(ensemble.leader().unwrap(), leader);
     ensemble.heal(isolated);
     ensemble.wait_until_settled().unwrap();

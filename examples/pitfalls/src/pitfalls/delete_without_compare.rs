@@ -11,7 +11,8 @@ use crate::naive::Store;
 const KEY: &str = "order:lock:1001";
 
 pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
-    let (mut store, ttl) = (Store::default(), Duration::from_millis(20));
+    let mut store = Store::default();
+    let ttl = Duration::from_millis(20);
     store.set_if_absent(KEY, "one", Some(ttl));
     // Client one is slow, so its lock expires and client two acquires the key.
     tokio::time::sleep(ttl * 2).await;

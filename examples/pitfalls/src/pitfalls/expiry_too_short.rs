@@ -11,7 +11,8 @@ use crate::naive::Store;
 const KEY: &str = "report:lock:42";
 
 pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
-    let (mut store, ttl) = (Store::default(), Duration::from_millis(20));
+    let mut store = Store::default();
+    let ttl = Duration::from_millis(20);
     store.set_if_absent(KEY, "one", Some(ttl));
     // Client one is still working when the TTL elapses.
     tokio::time::sleep(ttl * 2).await;

@@ -25,10 +25,12 @@ pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
 
 /// Processes all orders and returns the highest number in progress at the same time.
 async fn peak_concurrency(clients: &Clients, key: impl Fn(usize) -> String) -> Result<usize> {
-    let (working, peak) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let working = AtomicUsize::new(0);
+    let peak = AtomicUsize::new(0);
     let orders = (0..ORDERS).map(|order| {
         let request = clients.request(&key(order));
-        let (working, peak) = (&working, &peak);
+        let working = &working;
+        let peak = &peak;
         async move {
             let guard = clients.one.acquire(request).await?;
             peak.fetch_max(working.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use self::queue::{Member, Queue};
 pub use self::renewal::{RenewBatch, RenewalBatcher, RenewalOps};
 use super::{BackendError, Deadline};
-use crate::runtime::until_taken_over;
+use crate::runtime::until_handed_off;
 use crate::types::Key;
 use crate::util::{Mutex, fnv1a};
 
@@ -169,7 +169,7 @@ impl<S: Batch> Batcher<S> {
         let key_hash = key.map(|key| fnv1a(key.as_str()));
         self.update(|queue| queue.push(Member { kind, key_hash, item, deadline, reply }));
         loop {
-            let message = match until_taken_over(&mut response).await {
+            let message = match until_handed_off(&mut response).await {
                 Some(message) => message,
                 None => {
                     self.update(Queue::mark_overdue);

@@ -108,7 +108,8 @@ impl CredentialsCache {
     /// refresh a token or to drive an HTTP connection.
     fn start_worker(&self) -> io::Result<Worker> {
         let (calls, mut requests) = mpsc::unbounded_channel::<watch::Sender<CallResult>>();
-        let (provider, latest) = (Arc::clone(&self.provider), Arc::clone(&self.latest));
+        let provider = Arc::clone(&self.provider);
+        let latest = Arc::clone(&self.latest);
         let serve = async move {
             while let Some(result) = requests.recv().await {
                 let fetched = call(Arc::clone(&provider)).await;

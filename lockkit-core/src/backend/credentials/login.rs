@@ -45,7 +45,8 @@ impl Login {
             )));
         }
         // The path is omitted, because a user may have put the password itself in its place.
-        let (name, path) = (format!("reading `{parameter}`"), PathBuf::from(path));
+        let name = format!("reading `{parameter}`");
+        let path = PathBuf::from(path);
         let initial = read_password(&path)
             .map_err(|error| Error::configuration(format!("{name} failed")).with_source(error))?;
         let file = CredentialsCache::new(name, PasswordFile(path), Some(initial));

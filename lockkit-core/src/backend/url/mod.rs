@@ -24,7 +24,7 @@ pub use tls::{TlsFiles, TlsPem};
 pub use tls_cache::TlsCache;
 
 pub use crate::backend::credentials::Login;
-pub use crate::util::shown;
+pub use crate::util::redact_input;
 
 /// A parsed connection URL.
 #[derive(Clone, PartialEq, Eq)]

@@ -26,7 +26,7 @@ fn only_text_that_resembles_a_url_is_redacted() {
         ("/data/10:00/x", "/data/10:00/x"),
         ("stock:42", "stock:42"),
     ] {
-        assert_eq!(shown(keyword), safe);
+        assert_eq!(redact_input(keyword), safe);
     }
 }
 

@@ -26,8 +26,9 @@ impl TlsFiles {
     pub fn read(params: &mut Params, enabled: bool, hint: &str) -> Result<Option<Self>> {
         let [ca, cert, key] =
             ["tls_ca", "tls_cert", "tls_key"].map(|name| path_parameter(params, name));
-        let (ca, cert, key) =
-            (ca?.map(PathBuf::from), cert?.map(PathBuf::from), key?.map(PathBuf::from));
+        let ca = ca?.map(PathBuf::from);
+        let cert = cert?.map(PathBuf::from);
+        let key = key?.map(PathBuf::from);
         if !enabled && (ca.is_some() || cert.is_some() || key.is_some()) {
             return Err(Error::configuration(format!(
                 "TLS files are given for a connection without TLS; {hint}"

@@ -67,7 +67,7 @@ impl JobRun {
         }
         let write = || lock.raise_watermark(&self.names.success, self.after_success.last_success);
         retry(&self.core, self.ttl, is_transient, write).await.map_err(|error| {
-            error.about(&format!(
+            error.context(&format!(
                 "the job `{}` succeeded, but may run again because recording that failed",
                 self.names.key.redacted()
             ))

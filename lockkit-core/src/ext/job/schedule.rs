@@ -263,10 +263,11 @@ mod tests {
             let offset = zone.to_offset(Timestamp::from_millisecond(time as i64).unwrap());
             (time / MINUTE).wrapping_add_signed(i64::from(offset.seconds() / 60))
         };
-        let (fires, mut reached) =
-            (|minute: u64| matches(minute / 60 % 24, minute % 60), local(from));
+        let fires = |minute: u64| matches(minute / 60 % 24, minute % 60);
+        let mut reached = local(from);
         let due = |time: &u64| {
-            let (now, previous) = (local(*time), reached);
+            let now = local(*time);
+            let previous = reached;
             reached = reached.max(now);
             if is_fixed { (previous + 1..=now).any(fires) } else { fires(now) }
         };
@@ -295,8 +296,8 @@ mod tests {
         for (expression, matches) in expressions {
             let is_fixed = !expression.split(' ').take(2).any(|field| field.contains('*'));
             for (zone, day) in changes.iter().flat_map(|(zone, days)| days.map(|day| (zone, day))) {
-                let (schedule, day) =
-                    (Schedule::new(expression, zone).unwrap(), millis(&format!("{day}T00:00Z")));
+                let schedule = Schedule::new(expression, zone).unwrap();
+                let day = millis(&format!("{day}T00:00Z"));
                 let expected = tick(
                     &schedule.zone,
                     is_fixed,

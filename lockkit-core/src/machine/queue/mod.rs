@@ -124,8 +124,8 @@ impl<T: Clone> KeyQueue<T> {
 
         let first = waiters.first_mode()?;
         let waits_for_limit = first.differs_in_limit(options.mode) && !options.is_try();
-        if !first.same_family(options.mode) && !waits_for_limit {
-            return Some(Error::other_family(&options.key, first, options.mode));
+        if !first.is_compatible(options.mode) && !waits_for_limit {
+            return Some(Error::incompatible_modes(&options.key, first, options.mode));
         }
         if options.is_try()
             && options.stored_owner.is_none()

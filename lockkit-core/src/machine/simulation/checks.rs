@@ -110,8 +110,11 @@ impl Client {
     }
 
     pub(super) fn check_state(&self, world: &World<'_>) {
-        let (now, observed, options) = (world.now, &self.observed, &self.script.options);
-        let (status, expiry) = (self.machine.status(), world.store.expiry(self.id, now));
+        let now = world.now;
+        let observed = &self.observed;
+        let options = &self.script.options;
+        let status = self.machine.status();
+        let expiry = world.store.expiry(self.id, now);
         if self.holds(now) && observed.evicted_at.is_none() {
             assert!(
                 self.machine.deadline() < expiry,
@@ -180,7 +183,8 @@ impl Client {
         is_disturbed: bool,
     ) {
         let now = world.now;
-        let (holds, is_kept) = (self.holds(now), now < self.kept_until());
+        let holds = self.holds(now);
+        let is_kept = now < self.kept_until();
         let observed = &mut self.observed;
         assert!(!std::mem::replace(&mut observed.in_flight, true), "guarantee 8: requests overlap");
         observed.last_request_at = Some(now);
@@ -211,7 +215,8 @@ impl Client {
     }
 
     pub(super) fn check_event(&mut self, world: &mut World<'_>, event: &EventKind) {
-        let (now, options) = (world.now, &self.script.options);
+        let now = world.now;
+        let options = &self.script.options;
         let must_survive = options.renew && self.is_healthy(u32::from(options.op_timeout < TTL));
         let must_renew = options.renew && self.has_time_to_renew();
         let must_acquire = self.must_acquire();

@@ -64,7 +64,8 @@ impl Script {
 }
 
 fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
-    let (timeout, min_hold) = (duration(rng), rarely(rng).unwrap_or_default());
+    let timeout = duration(rng);
+    let min_hold = rarely(rng).unwrap_or_default();
     Options {
         key: Key::new("key").unwrap(),
         token: format!("{:032x}", rng.u128(1..)).parse().unwrap(),

@@ -107,7 +107,8 @@ fn readers_and_writers(held: &[Mode]) -> bool {
 proptest! {
     #[test]
     fn writers_exclude_all_other_holders(steps in steps()) {
-        let (w, r) = (Mode::Exclusive, Mode::Shared);
+        let w = Mode::Exclusive;
+        let r = Mode::Shared;
         run_steps(&claims([w, w, r, r, r, w]), &steps, readers_and_writers);
     }
 
@@ -143,7 +144,8 @@ fn the_queue_is_served_in_order() {
 
 #[test]
 fn a_waiting_writer_holds_new_readers_back_for_two_seconds() {
-    let (w, r) = (Mode::Exclusive, Mode::Shared);
+    let w = Mode::Exclusive;
+    let r = Mode::Shared;
     let claims = claims([r, w, r, r, r, r]);
     let mut store = Store::default();
     let now = BootInstant::from_nanos(1);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Faulty, Op, TestLock, lock_thread_tasks, now};
+use lockkit_core::testing::{Faulty, Op, TestLock, background_tasks, now};
 use lockkit_core::{
     BootInstant, DistributedLock, EventKind, Events, LockExt, Memory, Request, Settings,
 };
@@ -122,7 +122,7 @@ pub async fn until_waiting(events: &mut Events) {
 /// Waits until the background runtime has no tasks. Only for tests that use real time and run in
 /// their own process.
 pub async fn assert_no_tasks() {
-    eventually(Strict(LIMIT), "the background runtime has no task", || lock_thread_tasks() == 0)
+    eventually(Strict(LIMIT), "the background runtime has no task", || background_tasks() == 0)
         .await;
 }
 

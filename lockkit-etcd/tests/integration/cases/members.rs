@@ -112,7 +112,7 @@ async fn waiter_fails_over_from_a_partitioned_member() {
     let holder = client_at(&cluster, leader);
     let held = must_acquire(&holder, KEY).await;
     let (_waiter, waiting) = waiter_at(&cluster, isolated).await;
-    cluster.cut_off(isolated);
+    cluster.partition(isolated);
     held.release().await.unwrap();
     let within = tokio::time::timeout(Duration::from_secs(10), waiting).await;
     let guard = within.expect("the waiter did not fail over").unwrap().unwrap();
@@ -146,7 +146,8 @@ async fn waiter_acquires_after_a_leader_crash() {
 async fn quorum_loss_prevents_grants_and_notifies_holders() {
     let cluster = EtcdCluster::start().unwrap();
     let members: Vec<_> = cluster.members().iter().map(Etcd::address).collect();
-    let (holder, other) = (client(&members, "ttl=3s"), client(&members, "ttl=12s"));
+    let holder = client(&members, "ttl=3s");
+    let other = client(&members, "ttl=12s");
     let guard = must_acquire(&holder, KEY).await;
     let batch = hold_batch(&client(&members, "ttl=3s")).await;
     for member in &cluster.members()[1..] {

@@ -148,7 +148,8 @@ async fn foreign_key_without_a_lease_blocks_the_lock_and_is_kept() {
     }
     must_acquire(&lock, KEY).await.release().await.unwrap();
     server.put(format!("{PREFIX}{KEY}/1"), "config", 0).unwrap();
-    let (start, limit) = (Instant::now(), Duration::from_millis(500));
+    let start = Instant::now();
+    let limit = Duration::from_millis(500);
     let error = lock.acquire(Request::new(KEY).timeout(limit)).await.unwrap_err();
     assert!(error.is_not_acquired(), "{error}");
     assert!(is_on_time(start.elapsed(), limit + PROMPTLY), "{:?}", start.elapsed());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::is_on_time;
-use conformance_tests::servers::{Cut, Data, Etcd, Toward};
+use conformance_tests::servers::{Data, Disconnect, Etcd, Toward};
 use lockkit_core::{BootInstant, DistributedLock, EventKind, Guard, LockExt, Request, Result};
 use lockkit_etcd::EtcdLock;
 use tokio::task::JoinHandle;
@@ -27,8 +27,8 @@ fn wait_behind_foreign_key(server: &Etcd, lock: &EtcdLock) -> (JoinHandle<Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_holder_is_notified_before_the_next_grant() {
     let (server, proxy) = proxied_server();
-    let (partitioned, other) =
-        (client(&[proxy.address()], "ttl=3s"), client(&[server.address()], ""));
+    let partitioned = client(&[proxy.address()], "ttl=3s");
+    let other = client(&[server.address()], "");
     let held = std::sync::Arc::new(must_acquire(&partitioned, KEY).await);
     let notified_at = tokio::spawn({
         let held = std::sync::Arc::clone(&held);
@@ -37,14 +37,14 @@ async fn partitioned_holder_is_notified_before_the_next_grant() {
             BootInstant::now()
         }
     });
-    proxy.swallow(Toward::Both);
+    proxy.blackhole(Toward::Both);
     let next = must_acquire(&other, long_wait(KEY)).await;
     let granted_at = BootInstant::now();
     assert!(!held.is_held(), "two clients hold the lock");
     let notified_at = notified_at.await.unwrap();
     // The lease can expire only 32 ms after the deadline, so a pause can wake both tasks together.
     let late = notified_at.since(granted_at);
-    let paused = conformance_tests::stood_still(Duration::from_secs(1));
+    let paused = conformance_tests::stall_time(Duration::from_secs(1));
     assert!(late <= paused, "the loss was reported {late:?} too late");
     assert!(next.fence() > held.fence(), "the fencing token did not increase");
     next.release().await.unwrap();
@@ -60,7 +60,7 @@ async fn keep_alive_stream_is_reopened_after_every_disconnect() {
         let deadline = guard.deadline().unwrap();
         let renewed = || guard.deadline().is_some_and(|now| now > deadline);
         eventually(Strict(Duration::from_secs(3)), "the claim is renewed", renewed).await;
-        assert!(proxy.cut(Cut::Reset) > 0);
+        assert!(proxy.disconnect(Disconnect::Reset) > 0);
         must_acquire(&lock, long_wait(&format!("after{round}"))).await.release().await.unwrap();
     }
     assert!(guard.is_held(), "{:?}", guard.loss());
@@ -115,12 +115,12 @@ async fn a_read_that_fails_after_a_notification_is_retried_before_the_next_poll(
     let lock = client(&[proxy.address()], RARE_POLLS);
     let (waiter, lease) = wait_behind_foreign_key(&server, &lock);
     let mut events = lock.core().events();
-    proxy.swallow(Toward::Server);
+    proxy.blackhole(Toward::Server);
     server.revoke(lease).unwrap();
     let failed = || events.try_recv().is_some_and(|e| matches!(e.kind, EventKind::Unavailable));
     eventually(Strict(PROMPTLY * 5), "the read fails", failed).await;
     proxy.pass(Toward::Server);
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     let start = Instant::now();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     assert!(start.elapsed() < PROMPTLY * 5, "the retry waited for a poll: {:?}", start.elapsed());
@@ -139,7 +139,8 @@ async fn waiters_keep_their_order_across_a_restart() {
     }
     server.wait_until_watchers(10, TEST_TIMEOUT).unwrap();
     server.process().restart(Data::Kept).unwrap();
-    let (start, mut last) = (Instant::now(), held.fence());
+    let start = Instant::now();
+    let mut last = held.fence();
     held.release().await.unwrap();
     for waiter in waiters {
         let guard = waiter.await.unwrap().unwrap();

@@ -28,7 +28,8 @@ async fn locks_are_held_for_longer_than_their_ttl() {
     let server = Etcd::start().unwrap();
     let proxy = GrpcProxy::start(&server);
     // The first client renews individually, and the second in batches.
-    let (one, many) = (proxied_client(&proxy, "ttl=4s").await, client(&[proxy.address], "ttl=4s"));
+    let one = proxied_client(&proxy, "ttl=4s").await;
+    let many = client(&[proxy.address], "ttl=4s");
     let mut guards = vec![must_acquire(&one, "alone").await];
     for n in 0..4 {
         guards.push(must_acquire(&many, format!("k{n}")).await);
@@ -96,7 +97,8 @@ async fn each_waiter_is_notified_of_its_own_release() {
 async fn reads_see_writes_that_bypass_the_proxy() {
     let server = Etcd::start().unwrap();
     let proxy = GrpcProxy::start(&server);
-    let (lock, direct) = (proxied_client(&proxy, "").await, client(&[server.address()], ""));
+    let lock = proxied_client(&proxy, "").await;
+    let direct = client(&[server.address()], "");
     let key = Key::new("a").unwrap();
     for _ in 0..2 {
         let guard = must_acquire(&direct, "a").await;
@@ -126,7 +128,7 @@ async fn diagnostics_identify_the_proxy() {
         (client(&[server.address()], "ttl=3s&op_timeout=1s"), (0, 0)),
     ] {
         let status = lock.servers().await.unwrap().remove(0);
-        assert_eq!((count(&status.facts), count(&status.dangers)), expected, "{status:?}");
+        assert_eq!((count(&status.details), count(&status.warnings)), expected, "{status:?}");
     }
 }
 

@@ -14,13 +14,16 @@ use super::fixture::*;
 /// Measures `count` hand-overs between tasks of one client, which queue again after each release.
 async fn measure_tasks(contenders: usize, count: usize) -> Counters {
     let server = Etcd::start().unwrap();
-    let (holder, lock) = (client(&url(&server)), client(&url(&server)));
+    let holder = client(&url(&server));
+    let lock = client(&url(&server));
     let guard = acquire(&holder).await;
     let grants = Arc::new(AtomicUsize::new(0));
     let (done, mut finished) = tokio::sync::mpsc::channel(1);
     let mut tasks = JoinSet::new();
     for n in 0..contenders {
-        let (lock, grants, done) = (lock.clone(), Arc::clone(&grants), done.clone());
+        let lock = lock.clone();
+        let grants = Arc::clone(&grants);
+        let done = done.clone();
         tasks.spawn(async move {
             loop {
                 let guard = acquire(&lock).await;

@@ -110,7 +110,8 @@ async fn shares_a_queue_with_the_go_mutex() {
 async fn the_go_mutex_and_readers_exclude_each_other() {
     const NAME: &str = "/locks/orders/42";
     let server = Etcd::start().unwrap();
-    let (lock, mut peer) = (unprefixed_client(&server, "names=raw"), Peer::start(&server).await);
+    let lock = unprefixed_client(&server, "names=raw");
+    let mut peer = Peer::start(&server).await;
     let reader = must_acquire(&lock, Request::new(NAME).shared()).await;
     assert_eq!(peer.request("try", NAME).await, "refused");
     reader.release().await.unwrap();
@@ -127,7 +128,8 @@ async fn the_go_mutex_and_readers_exclude_each_other() {
 #[ignore = "full tier: interop"]
 async fn nested_names_block_both_libraries_alike() {
     let server = Etcd::start().unwrap();
-    let (lock, mut peer) = (unprefixed_client(&server, "names=raw"), Peer::start(&server).await);
+    let lock = unprefixed_client(&server, "names=raw");
+    let mut peer = Peer::start(&server).await;
     peer.send("lock", "a/b").await;
     peer.granted().await;
     assert_eq!(peer.request("try", "a").await, "refused");

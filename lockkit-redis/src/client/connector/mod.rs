@@ -10,11 +10,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
-use lockkit_core::internal::tls::{Tls, install_provider};
-use lockkit_core::internal::{Liveness, rounded};
-use lockkit_core::support::{ErrorClass, Outcome, race};
+use lockkit_core::support::tls::{Tls, install_provider};
+use lockkit_core::support::{ErrorClass, Liveness, Outcome, race, rounded};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, on_lock_thread};
+use lockkit_core::{Core, on_background_runtime};
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{
     AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo,
@@ -363,7 +362,7 @@ impl Connector {
         &self,
         open: impl Future<Output = RedisResult<T>> + Send + 'static,
     ) -> RedisResult<T> {
-        if !on_lock_thread() {
+        if !on_background_runtime() {
             return open.await;
         }
         let open = tokio::time::timeout(self.timeout.max(self.core.silence_limit()), open);

@@ -114,7 +114,8 @@ impl Cluster {
             refresh: None,
             task: AbortOnDrop::default(),
         };
-        let (seeds, state) = (seeds.to_vec(), Mutex::new(state));
+        let seeds = seeds.to_vec();
+        let state = Mutex::new(state);
         Self { seeds, connector, state, changed: watch::Sender::new(()) }
     }
 
@@ -165,7 +166,8 @@ impl Cluster {
         let refresh_started = Instant::now();
         (state.refresh_started, state.refresh) = (Some(refresh_started), Some(refresh.clone()));
         let nodes = self.refresh_candidates(state, first);
-        let (epoch, limit) = (state.epoch, self.connector.timeout());
+        let epoch = state.epoch;
+        let limit = self.connector.timeout();
         let this = Arc::downgrade(self);
         state.task = AbortOnDrop::spawn(async move {
             let fetched = slots::fetch_map(&nodes, epoch, limit).await;

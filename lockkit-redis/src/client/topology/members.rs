@@ -35,7 +35,8 @@ pub(super) fn parse_cluster(
 /// Parses a line of the form `ID HOST:PORT@BUS,NAME FLAG,FLAG …`.
 fn parse_node(queried: &Address, line: &str) -> Option<Member> {
     let mut fields = line.split(' ').skip(1);
-    let (endpoint, flags) = (fields.next()?, fields.next()?);
+    let endpoint = fields.next()?;
+    let flags = fields.next()?;
     let has = |flag| flags.split(',').any(|candidate| candidate == flag);
     let role = if has("slave") { "replica" } else { "primary" };
     let (endpoint, names) = endpoint.split_once(',').unwrap_or((endpoint, ""));
@@ -63,7 +64,8 @@ pub(super) fn parse_sentinel(
             one => std::slice::from_ref(one),
         };
         members.extend(servers.iter().filter_map(|description| {
-            let (host, port) = (field(description, "ip")?, field(description, "port")?);
+            let host = field(description, "ip")?;
+            let port = field(description, "port")?;
             let address = slots::node_address(queried, &host, port.parse().ok()?)?;
             Some(Member::new(role, vec![address.to_string()]))
         }));
@@ -91,7 +93,7 @@ mod tests {
     }
 
     fn summaries(members: &[Member]) -> Vec<String> {
-        members.iter().map(|m| format!("{} {}", m.what, m.addresses.join(" "))).collect()
+        members.iter().map(|m| format!("{} {}", m.role, m.addresses.join(" "))).collect()
     }
 
     #[test]

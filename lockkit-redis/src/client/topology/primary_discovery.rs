@@ -68,7 +68,8 @@ pub(super) fn parse(
 }
 
 fn parse_address(host: &Value, port: &Value) -> Option<Address> {
-    let (host, port) = (reply::text(host).ok()?, reply::text(port).ok()?);
+    let host = reply::text(host).ok()?;
+    let port = reply::text(port).ok()?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
     (!host.is_empty()).then_some(Address { host, port })
 }
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn the_highest_epoch_wins() {
-        let (mut tracker, now) = (PrimaryTracker::default(), Instant::now());
+        let mut tracker = PrimaryTracker::default();
+        let now = Instant::now();
         assert!(!tracker.update(&[], 1, now));
         assert!(tracker.update(&[report(1, 3), report(2, 4), report(1, 3)], 1, now));
         assert_eq!(tracker.address(), Some(&addr(2)));
@@ -173,7 +175,8 @@ mod tests {
 
     #[test]
     fn reconfigured_sentinels_are_eventually_trusted() {
-        let (mut tracker, start) = (PrimaryTracker::default(), Instant::now());
+        let mut tracker = PrimaryTracker::default();
+        let start = Instant::now();
         let almost = start + EPOCH_RESET_DELAY - Duration::from_millis(1);
         tracker.update(&[report(1, 7)], 1, start);
         assert!(!tracker.update(&[report(2, 0)], 1, start));
@@ -188,7 +191,8 @@ mod tests {
     /// The minority may be in the same partition as the old primary.
     #[test]
     fn a_minority_with_a_lower_epoch_is_never_trusted() {
-        let (mut tracker, start) = (PrimaryTracker::default(), Instant::now());
+        let mut tracker = PrimaryTracker::default();
+        let start = Instant::now();
         tracker.update(&[report(2, 8), report(2, 8)], 3, start);
         for minutes in 1..9 {
             let now = start + Duration::from_secs(60 * minutes);
@@ -199,7 +203,8 @@ mod tests {
 
     #[test]
     fn equal_epochs_prefer_the_current_primary() {
-        let (mut tracker, now) = (PrimaryTracker::default(), Instant::now());
+        let mut tracker = PrimaryTracker::default();
+        let now = Instant::now();
         tracker.update(&[report(1, 0)], 1, now);
         assert!(!tracker.update(&[report(2, 0), report(1, 0)], 1, now));
         assert!(

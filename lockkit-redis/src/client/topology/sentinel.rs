@@ -173,8 +173,9 @@ impl Sentinels {
         }
         let (result, discovery) = watch::channel(None);
         state.discovery = Some(discovery.clone());
-        let (this, suspicions, limit) =
-            (Arc::downgrade(self), state.suspicions, self.connector.timeout());
+        let this = Arc::downgrade(self);
+        let suspicions = state.suspicions;
+        let limit = self.connector.timeout();
         let mut round = Round::start(&self.sentinels, &self.master, limit);
         state.round = AbortOnDrop::spawn(async move {
             let results = round.early_reports().await;
@@ -223,7 +224,8 @@ impl Sentinels {
         &self,
         results: Vec<Result<PrimaryReport, BackendError>>,
     ) -> Result<Option<Arc<Node>>, BackendError> {
-        let (mut reports, mut errors) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
+        let mut errors = Vec::new();
         for result in results {
             match result {
                 Ok(report) => reports.push(report),
@@ -353,7 +355,8 @@ struct Round {
 impl Round {
     fn start(sentinels: &[Arc<Node>], master: &Arc<str>, limit: Duration) -> Self {
         let query = |sentinel: &Arc<Node>| {
-            let (sentinel, master) = (Arc::clone(sentinel), Arc::clone(master));
+            let sentinel = Arc::clone(sentinel);
+            let master = Arc::clone(master);
             let request = async move {
                 let replies = sentinel.query(discovery_commands(&master), limit).await?;
                 primary_discovery::parse(sentinel.address(), &master, &replies)
@@ -366,7 +369,8 @@ impl Round {
 
     /// Collects results until [`GRACE`] after the first successful one.
     async fn early_reports(&mut self) -> Vec<Result<PrimaryReport, BackendError>> {
-        let (mut until, mut results) = (self.deadline, Vec::with_capacity(self.pending.len()));
+        let mut until = self.deadline;
+        let mut results = Vec::with_capacity(self.pending.len());
         while let Ok(Some(result)) = timeout_at(until, self.pending.next()).await {
             if result.is_ok() {
                 until = until.min(tokio::time::Instant::now() + GRACE);

@@ -69,7 +69,8 @@ pub(super) async fn fetch_map(
 
 async fn query_node(node: &Node, timeout: Duration) -> Result<SlotMap, BackendError> {
     let commands = vec![command(&[b"CLUSTER", b"SLOTS"]), command(&[b"CLUSTER", b"INFO"])];
-    let (address, replies) = (node.address(), node.query(commands, timeout).await?);
+    let address = node.address();
+    let replies = node.query(commands, timeout).await?;
     if let Some(Value::ServerError(error)) = replies.first() {
         return Err(
             if error.details().is_some_and(|text| text.contains("cluster support disabled")) {

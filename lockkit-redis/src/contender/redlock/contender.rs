@@ -172,7 +172,8 @@ impl RedlockContender {
     }
 
     fn acquire_request(&self, stage: Stage) -> Request {
-        let (keys, label) = (&self.state.keys, self.claim.label.as_deref().unwrap_or_default());
+        let keys = &self.state.keys;
+        let label = self.claim.label.as_deref().unwrap_or_default();
         let args = AcquireArgs {
             token: self.state.token,
             mode: self.claim.mode,
@@ -273,7 +274,9 @@ impl RedlockContender {
     }
 
     async fn subscribe(&mut self, deadline: Deadline) -> Wake {
-        let (backend, keys, token) = (&self.backend, &self.state.keys, self.claim.token);
+        let backend = &self.backend;
+        let keys = &self.state.keys;
+        let token = self.claim.token;
         let subscription = self
             .subscription
             .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
@@ -307,8 +310,11 @@ impl RedlockContender {
 
     /// Whether the claim exists on a majority. Fails if errors leave that undecided.
     async fn exists_on_majority(&self, mut results: FanOut<bool>) -> Result<bool> {
-        let (total, majority) = (self.backend.instances.len(), self.backend.majority());
-        let (mut present, mut absent, mut failed) = (0, 0, Vec::new());
+        let total = self.backend.instances.len();
+        let majority = self.backend.majority();
+        let mut present = 0;
+        let mut absent = 0;
+        let mut failed = Vec::new();
         while let Some((index, result)) = results.next().await {
             match result {
                 Ok(true) => present += 1,
@@ -366,7 +372,8 @@ impl ClaimOps for RedlockContender {
             {
                 break self.no_quorum(votes, wake);
             }
-            let (left, needed) = (deadline.remaining(), round.round_trip * 2);
+            let left = deadline.remaining();
+            let needed = round.round_trip * 2;
             if splits == MAX_SPLIT_RETRIES || left <= needed {
                 break Err(self.split_vote_error(votes));
             }
@@ -393,7 +400,8 @@ impl ClaimOps for RedlockContender {
     async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         self.subscription = None;
         self.end(true);
-        let (total, majority) = (self.backend.instances.len(), self.backend.majority());
+        let total = self.backend.instances.len();
+        let majority = self.backend.majority();
         // The inner `None` is a failure.
         let certain = |state: &QuorumState| match state.release_counts() {
             counts if counts.absent > total - majority => Some(Some(Released::NotFound)),

@@ -199,7 +199,8 @@ impl Instance {
         if !self.verified.load(Ordering::Acquire) {
             return Ok(false);
         }
-        let (keys, token) = (&state.keys, state.token.digits().to_vec());
+        let keys = &state.keys;
+        let token = state.token.digits().to_vec();
         let channel = if cleanup.wake { keys.channel() } else { keys.quiet_channel() };
         let request = if cleanup.full {
             // Redlock has no fair queue, Redisson channel or permits.

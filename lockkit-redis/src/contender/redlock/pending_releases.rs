@@ -182,7 +182,8 @@ async fn run(weak: Weak<Instance>) {
             return;
         }
         let Some((due, next)) = instance.pending_releases.take_due(instance.index) else { return };
-        let (mut remaining, mut delay) = (Vec::new(), next);
+        let mut remaining = Vec::new();
+        let mut delay = next;
         let mut due = due.into_iter();
         if due.len() > 0 {
             delay = Duration::ZERO;

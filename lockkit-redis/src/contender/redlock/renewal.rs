@@ -35,7 +35,9 @@ impl RenewalOps for BatchRenewer {
             extend(instance, batch.clone(), ttl, deadline)
         });
 
-        let (mut votes, mut responses, mut failed) = (vec![0; claims.len()], 0, Vec::new());
+        let mut votes = vec![0; claims.len()];
+        let mut responses = 0;
+        let mut failed = Vec::new();
         while responses < majority {
             match results.next().await {
                 Some((_, Ok(extended))) => {

@@ -249,8 +249,10 @@ impl QuorumState {
     pub(super) fn on_vote(&self, index: usize, round: RoundId, vote: Vote) -> Option<Cleanup> {
         let round = round.number;
         let mut state = self.state.lock();
-        let (current, last_failed_round, final_round, ended) =
-            (state.round, state.last_failed_round, state.final_round, state.ended);
+        let current = state.round;
+        let last_failed_round = state.last_failed_round;
+        let final_round = state.final_round;
+        let ended = state.ended;
         let instance = &mut state.instances[index];
         instance.in_flight = None;
         if let Vote::Failed(error) = &vote {

@@ -147,8 +147,8 @@ impl Votes {
     pub(super) fn holder(&self) -> Option<Holder> {
         // On a tie, prefer a holder whose claim token is known.
         let known = self.holders().filter(|holder| holder.token.is_some());
-        let (known, all) =
-            (most_frequent(known.map(identity)), most_frequent(self.holders().map(identity)));
+        let known = most_frequent(known.map(identity));
+        let all = most_frequent(self.holders().map(identity));
         let (identity, _) = known.filter(|(_, n)| all.is_none_or(|(_, m)| *n >= m)).or(all)?;
         let mut holder = self.holders().find(|holder| identity == self::identity(holder))?.clone();
         // Each instance computes its own fencing token, so none is valid for the quorum.
@@ -231,7 +231,8 @@ mod tests {
 
     #[test]
     fn only_a_majority_or_an_intent_marker_is_busy_beyond_doubt() {
-        let (a, b) = (Token::new(), Token::new());
+        let a = Token::new();
+        let b = Token::new();
         let held_by = |token| Some(busy(token, 1));
         let intent = || Some(Vote::Busy { holder: None, free_in: None });
         assert!(votes([held_by(a), held_by(a), None]).is_busy());
@@ -244,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_possible_holder_needs_a_majority_with_the_failed_instances() {
-        let (a, b) = (Token::new(), Token::new());
+        let a = Token::new();
+        let b = Token::new();
         let held_by = |token| Some(busy(token, 1));
         assert_eq!(votes([held_by(a), held_by(b), Some(Vote::Granted)]).possible_holder(), None);
         let one_down = votes([Some(Vote::Granted), held_by(a), Some(failed())]);
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn free_in_is_the_time_until_a_majority_is_free() {
-        let (a, b) = (Token::new(), Token::new());
+        let a = Token::new();
+        let b = Token::new();
         let free = votes([Some(busy(a, 30)), Some(busy(a, 10)), Some(busy(b, 20))]).free_in();
         assert_eq!(free, Some(Duration::from_millis(20)));
         let free = votes([Some(Vote::Granted), Some(busy(a, 10)), Some(busy(a, 20))]).free_in();
@@ -280,7 +283,8 @@ mod tests {
             };
             let now = votes(kinds.iter().map(vote));
             let all = |kind: u8| votes(kinds.iter().map(|k| vote(if *k == 0 { &kind } else { k })));
-            let (best, worst) = (all(1), all(2));
+            let best = all(1);
+            let worst = all(2);
             prop_assert!(best.is_conclusive() && worst.is_conclusive());
             if now.is_decided() {
                 prop_assert_eq!(now.has_quorum(), best.has_quorum());

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use lockkit_core::internal::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending,
+use lockkit_core::support::{
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, CallerRuntime, Outcome, Pending,
 };
-use lockkit_core::support::{CallerRuntime, Outcome};
 use lockkit_core::{BootInstant, Deadline, PerRuntime};
 use redis::Value;
 

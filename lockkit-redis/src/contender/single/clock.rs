@@ -50,7 +50,8 @@ impl ServerClock {
         let elapsed = i128::try_from(received.since(last.at).as_micros()).unwrap_or(i128::MAX);
         let tolerance =
             MIN_STEP_MICROS.saturating_add(elapsed.saturating_mul(MAX_DRIFT_PPM) / 1_000_000);
-        let (ahead, behind) = (now.min - last.max - tolerance, last.min - now.max - tolerance);
+        let ahead = now.min - last.max - tolerance;
+        let behind = last.min - now.max - tolerance;
         let micros =
             |step: i128| Duration::from_micros(u64::try_from(step + tolerance).unwrap_or(0));
         if ahead > 0 {

@@ -12,8 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::{BatchKind, Batched, BatchedBy, Pending};
-use lockkit_core::support::{CallerRuntime, Outcome};
+use lockkit_core::support::{BatchKind, Batched, BatchedBy, CallerRuntime, Outcome, Pending};
 use lockkit_core::{
     Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Holder, Lease, Mode, Released, Renewal,
     Result, Resumption, Stage, Token, Wake, Watched,
@@ -299,7 +298,8 @@ impl SingleContender {
         deadline: Deadline,
     ) -> Result<(Attempt, Confirmation)> {
         let options = &self.backend.options;
-        let (fair, fences) = (options.fair, options.fences);
+        let fair = options.fair;
+        let fences = options.fences;
         // A fair waiter joins the queue on its first attempt, and subscribes afterwards.
         let waits = stage == Stage::Wait || (fair && stage == Stage::First);
         let args = AcquireArgs {
@@ -358,7 +358,8 @@ impl SingleContender {
     }
 
     fn full_release(&self, token: Token) -> Request {
-        let (fair, redisson) = (self.backend.options.fair, self.backend.redisson);
+        let fair = self.backend.options.fair;
+        let redisson = self.backend.redisson;
         let args = scripts::release_args(&self.keys, token, self.claim.mode, fair, redisson);
         Request::script(&scripts::RELEASE, &self.keys, args)
     }
@@ -454,7 +455,9 @@ impl SingleContender {
 
     /// Subscribes to release notifications until the claim is granted or released.
     async fn subscribe(&mut self, deadline: Deadline) -> Wake {
-        let (backend, keys, token) = (&self.backend, &self.keys, self.claim.token);
+        let backend = &self.backend;
+        let keys = &self.keys;
+        let token = self.claim.token;
         let subscription = self
             .subscription
             .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
@@ -551,7 +554,8 @@ impl ClaimOps for SingleContender {
     ) -> Result<Option<Released>> {
         // The script stores the fencing token itself, because a resume needs it even if the deferred
         // write has failed or is still in flight.
-        let (token, redisson) = (self.claim.token, self.backend.redisson);
+        let token = self.claim.token;
+        let redisson = self.backend.redisson;
         self.backend.pending_token_writes.remove(token);
         let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence);
         if self.backend.client.topology.is_cluster() && self.backend.is_string(&self.claim) {

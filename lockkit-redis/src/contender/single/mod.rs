@@ -15,8 +15,7 @@ mod renewal;
 
 use std::sync::Arc;
 
-use lockkit_core::internal::rounded;
-use lockkit_core::support::RenewalBatcher;
+use lockkit_core::support::{RenewalBatcher, rounded};
 use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 
 use self::batch::Batchers;

@@ -119,7 +119,8 @@ pub(crate) fn release_args(
     fair: bool,
     redisson: Redisson,
 ) -> Vec<Vec<u8>> {
-    let (token, [channel, sharded]) = (token.to_string().into(), redisson.script_args(keys));
+    let token = token.to_string().into();
+    let [channel, sharded] = redisson.script_args(keys);
     vec![keys.channel(), token, encode_flag(fair), channel, encode_mode(mode), sharded]
 }
 

@@ -25,7 +25,7 @@ async fn assert_unconfirmed(holder: &mut Box<dyn Contender>) {
 async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_flush() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let lock = client(&primary, PARAMS);
     let hashes = client(&primary, &format!("{PARAMS}&layout=hash&fair=true"));
     let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
@@ -71,14 +71,14 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
     // Until the migration ends, the old node responds with `ASK`.
     assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
     let replica = cluster.nodes()[target + 3].process();
-    replica.stop().unwrap();
+    replica.pause().unwrap();
     assert_unconfirmed(&mut holder).await;
     replica.resume().unwrap();
     migration.finish().unwrap();
     // The unconfirmed `min_hold` may have taken effect. A renewal would then write nothing, and the
     // replica could already have everything that it needs.
     assert_eq!(holder.linger(TTL / 2, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
-    replica.stop().unwrap();
+    replica.pause().unwrap();
     assert_unconfirmed(&mut holder).await;
     replica.resume().unwrap();
     assert_eq!(holder.linger(MIN_HOLD, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
@@ -88,7 +88,7 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
 async fn a_renewal_on_a_borrowed_connection_needs_the_replicas() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let lock = client(&primary, PARAMS);
     let mut holder = unrenewed_holder(&lock, "k", Mode::Exclusive).await;
     let mut batch = hold_batch(&client(&primary, PARAMS)).await;

@@ -20,9 +20,12 @@ async fn a_released_lock_is_acquired_within_one_poll_interval() {
     let deadline = start + ms(3_000);
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
-        let (lock, release_times) = (clients[task % 2].clone(), Arc::clone(&release_times));
+        let lock = clients[task % 2].clone();
+        let release_times = Arc::clone(&release_times);
         tasks.spawn(async move {
-            let (mut longest, mut grants, mut waits) = (Duration::ZERO, 0_u32, 0_u32);
+            let mut longest = Duration::ZERO;
+            let mut grants = 0_u32;
+            let mut waits = 0_u32;
             while Instant::now() < deadline {
                 // Acquire in sorted order to avoid deadlocks.
                 let mut names: Vec<_> = (0..3).map(|_| fastrand::usize(0..NAMES)).collect();
@@ -54,7 +57,9 @@ async fn a_released_lock_is_acquired_within_one_poll_interval() {
             (longest, grants, waits)
         });
     }
-    let (mut longest, mut grants, mut waits) = (Duration::ZERO, 0, 0);
+    let mut longest = Duration::ZERO;
+    let mut grants = 0;
+    let mut waits = 0;
     while let Some(task) = tasks.join_next().await {
         let (delay, granted, waited) = task.unwrap();
         longest = longest.max(delay);
@@ -62,7 +67,7 @@ async fn a_released_lock_is_acquired_within_one_poll_interval() {
         waits += waited;
     }
     assert!(waits > 100, "{waits} waits among {grants} grants");
-    let allowed = MAX_POLL + SLACK + stood_still(start.elapsed());
+    let allowed = MAX_POLL + SLACK + stall_time(start.elapsed());
     assert!(is_on_time(longest, allowed), "a lock with a waiter stayed free for {longest:?}");
     for lock in &clients {
         wait_until_idle(lock).await;

@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Redis, Rule};
-use lockkit_core::internal::SHORT_GRACE_PERIOD;
+use lockkit_core::support::SHORT_GRACE_PERIOD;
 use lockkit_core::{JobOutcome, LossReason};
 
 use super::*;
@@ -18,7 +18,8 @@ fn durable_server() -> Redis {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_lost_in_a_restart_is_reported_and_not_recreated() {
     let server = Redis::start().unwrap();
-    let (holder, other) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let other = client(&server, "");
     let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(6_000))).await;
     let fence = guard.fence().unwrap();
     server.process().restart(Data::Emptied).unwrap();
@@ -38,7 +39,8 @@ async fn a_claim_lost_in_a_restart_is_reported_and_not_recreated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_survives_a_restart_with_persistence() {
     let server = durable_server();
-    let (holder, other) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let other = client(&server, "");
     let mut events = holder.core().events();
     let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(6_000))).await;
     let fence = guard.fence().unwrap();
@@ -71,7 +73,8 @@ async fn a_job_record_survives_a_restart_only_with_persistence() {
 async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
     for data in [Data::Kept, Data::Emptied] {
         let proxied = Proxied::new(durable_server());
-        let (lock, process) = (proxied.client(""), proxied.server.process());
+        let lock = proxied.client("");
+        let process = proxied.server.process();
         warm_up(&lock).await;
         let guard = std::sync::Arc::new(must_acquire(&lock, with_op_timeout(KEY, 1_500)).await);
         // Let the deferred write of the fencing token finish first.
@@ -79,7 +82,7 @@ async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
             stored_value(&proxied.server, KEY).contains(":f:")
         })
         .await;
-        process.stop().unwrap();
+        process.pause().unwrap();
         let sent = proxied.proxy.rule(Rule::requests(digest("RELEASE_PLAIN")));
         let releasing = std::sync::Arc::clone(&guard);
         let releasing = tokio::spawn(async move { releasing.release().await });
@@ -104,7 +107,8 @@ async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_acquires_after_a_restart_without_data() {
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let lock = client(&server, "");
     let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(6_000))).await;
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&server, 1).await;
@@ -123,7 +127,8 @@ async fn a_waiter_acquires_after_a_restart_without_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_resubscribes_after_a_restart() {
     let server = durable_server();
-    let (holder, lock) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let lock = client(&server, "");
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&server, 1).await;

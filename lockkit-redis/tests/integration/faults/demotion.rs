@@ -97,7 +97,7 @@ async fn a_demotion_is_detected_before_the_sentinels_notice_it() {
 fn replica_of(primary: &Redis) -> Redis {
     let replica =
         Redis::builder().replica_of(primary).set("replica-read-only", "no").start().unwrap();
-    replica.wait_until_copying(primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(primary, TEST_TIMEOUT).unwrap();
     replica
 }
 

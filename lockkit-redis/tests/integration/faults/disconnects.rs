@@ -1,7 +1,7 @@
 //! Connections that close between a request and its response.
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Action, Cut, Redis, Rule};
+use conformance_tests::servers::{Action, Disconnect, Redis, Rule};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -11,7 +11,8 @@ const KEY: &str = "order:lock:1001";
 
 /// Cycles through resets and orderly closes, both after and before the server executes the request.
 fn disconnects() -> impl Iterator<Item = Action> {
-    let (reset, finish) = (Cut::Reset, Cut::Finish);
+    let reset = Disconnect::Reset;
+    let finish = Disconnect::Finish;
     let at_response = [Action::CutAtAnswer(reset), Action::CutAtAnswer(finish)];
     at_response.into_iter().chain([Action::Cut(reset), Action::Cut(finish)]).cycle()
 }

@@ -44,7 +44,8 @@ async fn an_acquire_cancelled_in_flight_leaves_no_claim() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acquire_that_times_out_in_flight_does_not_block_others() {
     let proxied = Proxied::start();
-    let (lock, other) = (proxied.client(""), client(&proxied.server, SLOW_POLLS));
+    let lock = proxied.client("");
+    let other = client(&proxied.server, SLOW_POLLS);
     warm_up(&lock).await;
     proxied.proxy.delay(Toward::Client, ms(1_000));
     let sent = count_attempts(&proxied);
@@ -70,7 +71,8 @@ async fn locks_work_at_low_and_high_latency() {
     for one_way_ms in [10, 40, 200] {
         let proxied = Proxied::start();
         proxied.proxy.delay(Toward::Both, ms(one_way_ms));
-        let (lock, other) = (proxied.client(""), proxied.client(""));
+        let lock = proxied.client("");
+        let other = proxied.client("");
         let round_trip = ms(2 * one_way_ms);
         // The first acquisition opens the connection.
         must_acquire(&lock, long_lived("warm")).await.release().await.unwrap();
@@ -99,7 +101,8 @@ async fn locks_work_at_low_and_high_latency() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspection_and_forced_release_wait_for_a_delayed_fencing_token() {
     let proxied = Proxied::start();
-    let (lock, admin) = (proxied.client(""), client(&proxied.server, ""));
+    let lock = proxied.client("");
+    let admin = client(&proxied.server, "");
     warm_up(&lock).await;
     admin.ping().await.unwrap();
     let delay_next_write = || {
@@ -121,7 +124,8 @@ async fn inspection_and_forced_release_wait_for_a_delayed_fencing_token() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fencing_tokens_of_many_claims_are_stored_concurrently() {
     let proxied = Proxied::start();
-    let (lock, admin) = (proxied.client(""), client(&proxied.server, ""));
+    let lock = proxied.client("");
+    let admin = client(&proxied.server, "");
     let first = must_acquire(&lock, long_lived("loads the script")).await;
     assert_eq!(admin.inspect(first.key()).await.unwrap().unwrap().fence, first.fence());
     proxied.proxy.delay(Toward::Client, ms(150));

@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use conformance_tests::do_not_nest;
-use conformance_tests::servers::{Cut, Redis};
+use conformance_tests::assert_not_reentrant;
+use conformance_tests::servers::{Disconnect, Redis};
 use lockkit_core::{Settings, Which};
 use lockkit_redis::RedisOptions;
 use tokio::task::JoinSet;
@@ -22,10 +22,12 @@ async fn every_key_always_has_a_ttl() {
         end return {#keys, bad}";
     let proxied = Arc::new(Proxied::start());
     let stop = Arc::new(AtomicBool::new(false));
-    let (watched, done) = (Arc::clone(&proxied), Arc::clone(&stop));
+    let watched = Arc::clone(&proxied);
+    let done = Arc::clone(&stop);
     let watcher = std::thread::spawn(move || {
         let mut connection = watched.server.connect().unwrap();
-        let (mut scans, mut keys_seen) = (0_u64, 0);
+        let mut scans = 0_u64;
+        let mut keys_seen = 0;
         while !done.load(Ordering::Relaxed) {
             let reply =
                 connection.call(&["EVAL", FIND_KEYS_WITHOUT_TTL, "0"]).unwrap().checked().unwrap();
@@ -36,7 +38,8 @@ async fn every_key_always_has_a_ttl() {
         }
         (scans, keys_seen)
     });
-    let (two, deadline) = (NonZeroU32::new(2).unwrap(), Instant::now() + ms(2_500));
+    let two = NonZeroU32::new(2).unwrap();
+    let deadline = Instant::now() + ms(2_500);
     let kinds: [CaseWithLimit; 5] = [
         ("exclusive", "", |request, _| request),
         ("owned", "stored_reentrancy=true", |request, _| request.owner("me")),
@@ -65,7 +68,7 @@ async fn every_key_always_has_a_ttl() {
     }
     while Instant::now() < deadline {
         tokio::time::sleep(ms(fastrand::u64(5..120))).await;
-        proxied.proxy.cut(Cut::Reset);
+        proxied.proxy.disconnect(Disconnect::Reset);
     }
     while let Some(task) = tasks.join_next().await {
         task.unwrap();
@@ -87,8 +90,10 @@ async fn no_renewal_follows_a_release() {
     let mut monitor = server.connect().unwrap();
     monitor.call(&["MONITOR"]).unwrap().checked().unwrap();
     let reader = std::thread::spawn(move || {
-        let (renew, release) = (digest("RENEW"), digest("RELEASE_PLAIN"));
-        let (mut renewals, mut released) = (HashMap::<String, u32>::new(), HashSet::new());
+        let renew = digest("RENEW");
+        let release = digest("RELEASE_PLAIN");
+        let mut renewals = HashMap::<String, u32>::new();
+        let mut released = HashSet::new();
         loop {
             let line = monitor.read().unwrap().text();
             if line.contains("end marker") {
@@ -115,7 +120,8 @@ async fn no_renewal_follows_a_release() {
     });
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
-        let (lock, address) = (lock.clone(), server.address());
+        let lock = lock.clone();
+        let address = server.address();
         tasks.spawn(async move {
             let key = format!("key{task}");
             let mut connection = conformance_tests::servers::Resp::tcp(address).unwrap();
@@ -168,7 +174,8 @@ async fn no_renewal_follows_a_release() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_force_released_claim_is_not_recreated() {
     let server = Redis::start().unwrap();
-    let (lock, other) = (client(&server, ""), client(&server, ""));
+    let lock = client(&server, "");
+    let other = client(&server, "");
     for _ in 0..10 {
         let guard = must_acquire(&lock, long_lived("key").ttl(ms(300))).await;
         tokio::time::sleep(ms(96) + Duration::from_micros(fastrand::u64(0..8_000))).await;
@@ -210,7 +217,7 @@ async fn two_locks_from_one_client_exclude_each_other() {
     let new = || {
         RedisLock::from_client(&redis_client, Settings::default(), RedisOptions::default()).unwrap()
     };
-    do_not_nest([&new(), &new()], "k").await;
+    assert_not_reentrant([&new(), &new()], "k").await;
 }
 
 /// Dropping a guard sends the release immediately, ahead of the task's next request.

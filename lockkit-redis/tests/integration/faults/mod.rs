@@ -26,7 +26,7 @@ use crate::helpers::single_server::*;
 use crate::helpers::{keys, outlast_grace_period};
 use conformance_tests::eventually;
 use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
-use conformance_tests::{is_on_time, stood_still};
+use conformance_tests::{is_on_time, stall_time};
 use futures_util::future::join_all;
 use lockkit_core::{
     Attempt, Claim, Contender, DistributedLock, Error, EventKind, Events, Guard, Key, LockExt,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Redis, Rule};
+use conformance_tests::servers::{Disconnect, Redis, Rule};
 
 use super::*;
 
@@ -21,8 +21,9 @@ async fn renewals_replace_an_unresponsive_connection() {
         wait_for_event(&mut events, "a first renewal", renewed).await;
         // The proxy drops either the request or only its response.
         let lost = if toward == Toward::Client { Toward::Client } else { Toward::Server };
-        let (before, sent) = (proxied.proxy.total(), proxied.proxy.frames(lost));
-        proxied.proxy.swallow(toward);
+        let before = proxied.proxy.total();
+        let sent = proxied.proxy.frames(lost);
+        proxied.proxy.blackhole(toward);
         eventually(TEST_TIMEOUT, "a dropped renewal", || proxied.proxy.frames(lost) > sent).await;
         proxied.proxy.pass(toward);
         wait_for_event(&mut events, "the next renewal", renewed).await;
@@ -47,7 +48,7 @@ async fn holder_and_client_survive_a_three_second_outage() {
     let guard = must_acquire(&lock, long_lived(KEY).ttl(ms(6_600))).await;
     let outage_start = Instant::now();
     proxied.proxy.refuse();
-    proxied.proxy.cut(Cut::Reset);
+    proxied.proxy.disconnect(Disconnect::Reset);
     let (error, took) = timed(lock.acquire(long_lived("another").timeout(ms(500)))).await;
     let error = error.expect_err("the network is down");
     assert!(error.is_retryable() && is_on_time(took, PROMPTLY), "{error} after {took:?}");
@@ -80,10 +81,10 @@ async fn a_connection_closed_while_idle_is_replaced_transparently() {
             stored_value(&proxied.server, KEY).contains(&fence_field)
         })
         .await;
-        let disconnects = [Cut::Finish, Cut::Reset];
+        let disconnects = [Disconnect::Finish, Disconnect::Reset];
         match round {
             0..5 => drop(run_command(&proxied.server, &["CLIENT", "KILL", "TYPE", "normal"])),
-            _ => drop(proxied.proxy.cut(disconnects[round % 2])),
+            _ => drop(proxied.proxy.disconnect(disconnects[round % 2])),
         }
         // Give the client time to notice the disconnect.
         proxied.proxy.wait_until_open(0, TEST_TIMEOUT).unwrap();
@@ -114,7 +115,8 @@ async fn a_server_idle_timeout_causes_no_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acquire_succeeds_despite_random_connection_resets() {
     let proxied = Proxied::start();
-    let (lock, other) = (proxied.client(FAST_POLLS), proxied.client(FAST_POLLS));
+    let lock = proxied.client(FAST_POLLS);
+    let other = proxied.client(FAST_POLLS);
     let sets = proxied.proxy.rule(Rule::requests("PX"));
     let stop = Arc::new(AtomicBool::new(false));
     let spawn_worker = |lock: RedisLock| {
@@ -131,7 +133,7 @@ async fn acquire_succeeds_despite_random_connection_resets() {
     let mut disconnects = 0;
     while disconnects < 30 && !workers.iter().any(JoinHandle::is_finished) {
         tokio::time::sleep(ms(fastrand::u64(1..40))).await;
-        disconnects += proxied.proxy.cut(Cut::Reset);
+        disconnects += proxied.proxy.disconnect(Disconnect::Reset);
     }
     stop.store(true, Ordering::Relaxed);
     for done in workers {

@@ -20,7 +20,8 @@ fn numbered_key(n: usize) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn try_acquire_does_not_depend_on_subscriptions() {
     let proxied = Proxied::start();
-    let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
+    let holder = client(&proxied.server, "");
+    let lock = proxied.client("");
     let _guards = [
         must_acquire(&holder, long_lived(KEY)).await,
         must_acquire(&holder, long_lived("other")).await,
@@ -52,12 +53,13 @@ async fn try_acquire_does_not_depend_on_subscriptions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn polling_recovers_from_a_lost_notification() {
     let proxied = Proxied::start();
-    let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
+    let holder = client(&proxied.server, "");
+    let lock = proxied.client("");
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     // The release of a claim that still has its initial value publishes nothing.
     let fence_stored = || stored_value(&proxied.server, KEY).contains(":f:");
     eventually(TEST_TIMEOUT, "the fencing token is stored", fence_stored).await;
-    let lost = proxied.proxy.rule(Rule::answers("message").act(Action::Lose));
+    let lost = proxied.proxy.rule(Rule::responses("message").act(Action::Lose));
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&proxied.server, 1).await;
     guard.release().await.unwrap();
@@ -70,7 +72,8 @@ async fn polling_recovers_from_a_lost_notification() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_without_fencing_tokens_notifies_waiters() {
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, "fences=false"), client(&server, SLOW_POLLS));
+    let holder = client(&server, "fences=false");
+    let lock = client(&server, SLOW_POLLS);
     for _ in 0..2 {
         let guard = must_acquire(&holder, long_lived(KEY)).await;
         server.command(&["CONFIG", "RESETSTAT"]).unwrap();
@@ -97,12 +100,13 @@ async fn waiters_that_time_out_while_subscribing_leak_nothing() {
         return;
     }
     let proxied = Proxied::start();
-    let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
+    let holder = client(&proxied.server, "");
+    let lock = proxied.client("");
     let mut guards = Vec::new();
     for n in 0..WAITERS {
         guards.push(must_acquire(&holder, long_lived(&numbered_key(n))).await);
     }
-    proxied.proxy.rule(Rule::answers("subscribe").act(Action::Delay(ms(900))));
+    proxied.proxy.rule(Rule::responses("subscribe").act(Action::Delay(ms(900))));
     let mut waits = JoinSet::new();
     for n in 0..WAITERS {
         waits.spawn(lock.acquire(long_lived(&numbered_key(n)).timeout(ms(300))));
@@ -129,9 +133,10 @@ async fn waiters_that_time_out_while_subscribing_leak_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_before_the_subscription_is_confirmed_is_not_missed() {
     const DELAY: Duration = Duration::from_millis(300);
-    for late in [Rule::requests("SUBSCRIBE"), Rule::answers("subscribe")] {
+    for late in [Rule::requests("SUBSCRIBE"), Rule::responses("subscribe")] {
         let proxied = Proxied::start();
-        let (holder, lock) = (client(&proxied.server, ""), proxied.client(SLOW_POLLS));
+        let holder = client(&proxied.server, "");
+        let lock = proxied.client(SLOW_POLLS);
         let guard = must_acquire(&holder, long_lived(KEY)).await;
         let late = proxied.proxy.rule(late.act(Action::Delay(DELAY)));
         let waiting = spawn_waiter(&lock, long_lived(KEY));
@@ -148,7 +153,8 @@ async fn a_release_before_the_subscription_is_confirmed_is_not_missed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disconnected_subscriber_resubscribes() {
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, SLOW_POLLS));
+    let holder = client(&server, "");
+    let lock = client(&server, SLOW_POLLS);
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     for _ in 0..5 {
@@ -212,7 +218,8 @@ async fn a_message_flood_causes_bounded_memory_use_and_retries() {
         return;
     }
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let lock = client(&server, "");
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&server, 1).await;
@@ -247,7 +254,8 @@ fn resident_bytes() -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_subscriber_disconnects_after_the_last_waiter_leaves() {
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let lock = client(&server, "");
     let _guards = [
         must_acquire(&holder, long_lived("a")).await,
         must_acquire(&holder, long_lived("b")).await,
@@ -270,7 +278,8 @@ async fn the_subscriber_disconnects_after_the_last_waiter_leaves() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_while_the_subscriber_is_disconnected_is_not_missed() {
     let proxied = Proxied::start();
-    let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
+    let holder = client(&proxied.server, "");
+    let lock = proxied.client("");
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&proxied.server, 1).await;
@@ -297,7 +306,7 @@ async fn a_standby_is_quiet_and_hears_of_a_short_min_hold() {
     assert!(sent <= 2, "an idle standby sent {sent} requests in 10 s");
 
     // The claim now expires long before the time that the standby has read.
-    let notifications = proxied.proxy.rule(Rule::answers("message"));
+    let notifications = proxied.proxy.rule(Rule::responses("message"));
     guard.release().await.unwrap();
     notifications.wait(1, TEST_TIMEOUT).unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();

@@ -22,14 +22,15 @@ async fn the_lease_expires_on_time_while_the_server_is_paused() {
         return;
     }
     let server = Redis::start().unwrap();
-    let (lock, other) = (client(&server, ""), client(&server, ""));
+    let lock = client(&server, "");
+    let other = client(&server, "");
     let guard = must_acquire(&lock, long_lived(KEY).ttl(TTL)).await;
     let fence = guard.fence();
-    server.process().stop().unwrap();
+    server.process().pause().unwrap();
     let (lost, after) = timed(guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
     assert!(
-        after <= TTL + ms(50) + stood_still(after),
+        after <= TTL + ms(50) + stall_time(after),
         "the loss was reported {after:?} after the pause"
     );
     assert!(!guard.is_held());
@@ -58,14 +59,14 @@ async fn acquire_times_out_on_time_while_the_server_is_paused() {
     let lock = client(&server, "");
     warm_up(&lock).await;
     let mut late = Vec::new();
-    server.process().stop().unwrap();
+    server.process().pause().unwrap();
     // The first attempt uses an open connection. The second has to reconnect.
     for key in [KEY, "another"] {
         let acquire = timed(lock.acquire(long_lived(key).timeout(WAIT)));
         let ((result, took), (_, slept)) = tokio::join!(acquire, timed(tokio::time::sleep(WAIT)));
         let error = result.expect_err("the server is paused");
         assert!(error.is_retryable(), "{error}");
-        late.push(took.saturating_sub(slept.max(WAIT + stood_still(took))));
+        late.push(took.saturating_sub(slept.max(WAIT + stall_time(took))));
     }
     assert!(late.iter().all(|late| is_on_time(*late, ms(50))), "later than a sleep by {late:?}");
     server.process().resume().unwrap();
@@ -78,10 +79,11 @@ async fn acquire_times_out_on_time_while_the_server_is_paused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_stored_after_the_server_resumes_is_cleaned_up() {
     let proxied = Proxied::start();
-    let (lock, server) = (proxied.client(""), &proxied.server);
+    let lock = proxied.client("");
+    let server = &proxied.server;
     warm_up(&lock).await;
     run_command(server, &["CONFIG", "RESETSTAT"]);
-    server.process().stop().unwrap();
+    server.process().pause().unwrap();
     let sent = proxied.proxy.rule(Rule::requests("PX"));
     let result = lock.acquire(with_op_timeout(KEY, 300).timeout(ms(200))).await;
     sent.wait(1, TEST_TIMEOUT).unwrap();
@@ -102,7 +104,8 @@ async fn a_claim_stored_after_the_server_resumes_is_cleaned_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_arrives_after_its_cleanup_is_still_released() {
     let proxied = Proxied::start();
-    let (lock, server) = (proxied.client(""), &proxied.server);
+    let lock = proxied.client("");
+    let server = &proxied.server;
     warm_up(&lock).await;
     run_command(server, &["CONFIG", "RESETSTAT"]);
     let late = Rule::requests("PX").act(Action::Delay(ms(1_200))).times(1);

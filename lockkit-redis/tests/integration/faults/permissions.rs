@@ -27,7 +27,8 @@ async fn a_user_restricted_to_the_prefix_can_use_every_operation() {
         .unwrap();
     let url = |params: &str| format!("redis://app:pw@{}/0?{SLOW_POLLS}&{params}", server.address());
     for params in ["stored_reentrancy=true", "fair=true&stored_reentrancy=true"] {
-        let (lock, other) = (client_at(&url(params)), client_at(&url(params)));
+        let lock = client_at(&url(params));
+        let other = client_at(&url(params));
         lock.ping().await.unwrap();
         let two = NonZeroU32::new(2).unwrap();
         let kinds: [(&str, &dyn Fn(Request) -> Request); 5] = [

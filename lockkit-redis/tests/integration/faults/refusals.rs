@@ -69,7 +69,8 @@ pub(crate) async fn check_failed_notifications() {
             ("fair", "fair=true", |request| request),
         ];
         for (kind, params, configure) in kinds {
-            let (lock, other) = (app(server, params), app(server, params));
+            let lock = app(server, params);
+            let other = app(server, params);
             let guard = must_acquire(&lock, configure(long_lived(kind))).await;
             // This waits until the value has changed, which makes the release publish.
             lock.inspect(guard.key()).await.unwrap();
@@ -81,7 +82,8 @@ pub(crate) async fn check_failed_notifications() {
         }
         // The grant to the first queued reader notifies the second.
         let fair = || app(server, "fair=true");
-        let (lock, readers) = (fair(), [fair(), fair()]);
+        let lock = fair();
+        let readers = [fair(), fair()];
         let writer = must_acquire(&lock, long_lived("queue")).await;
         let readers = readers.each_ref().map(|r| spawn_waiter(r, long_lived("queue").shared()));
         wait_for_waiters(&lock, "queue", 2).await;
@@ -107,7 +109,8 @@ async fn a_missing_command_is_named() {
 #[tokio::test]
 async fn a_waiter_warns_if_subscribe_is_missing() {
     let server = Redis::builder().set("rename-command", r#"SUBSCRIBE """#).start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let lock = client(&server, "");
     let guard = must_acquire(&holder, long_lived("key")).await;
     let waiting = spawn_waiter(&lock, long_lived("key"));
     let warned = || lock.core().warnings().iter().any(|warning| warning.contains("`SUBSCRIBE`"));

@@ -10,11 +10,11 @@ async fn an_unacknowledged_claim_is_rolled_back_and_blocks_nothing() {
     const TIMEOUT: Duration = Duration::from_millis(600);
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let lock = client(&primary, "wait_replicas=1&wait_timeout=600ms");
     let guard = must_acquire(&lock, long_lived("confirmed")).await;
     assert!(stores_claim(&replica, &guard), "the claim was granted before it was replicated");
-    replica.process().stop().unwrap();
+    replica.process().pause().unwrap();
     // Send more requests than there are connections for `WAIT`, so that some have to queue.
     let mut tries = tokio::task::JoinSet::new();
     for n in 0..6 {
@@ -55,16 +55,17 @@ async fn an_unacknowledged_claim_is_rolled_back_and_blocks_nothing() {
 async fn a_delayed_rollback_does_not_delete_a_later_grant() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let proxied = Proxied::new(primary);
     let lock = proxied.client("wait_replicas=1&wait_timeout=200ms");
     warm_up(&lock).await;
     must_acquire(&lock, long_lived("warm").shared()).await.release().await.unwrap();
-    let (ttl, delay) = (ms(9_000), ms(2_500));
+    let ttl = ms(9_000);
+    let delay = ms(2_500);
     let rollbacks = ["RELEASE", "RELEASE_PLAIN"].map(|script| {
         proxied.proxy.rule(Rule::requests(digest(script)).act(Action::Delay(delay)).times(1))
     });
-    replica.process().stop().unwrap();
+    replica.process().pause().unwrap();
     let waiting = tokio::spawn(lock.acquire(long_lived(KEY).ttl(ttl).wait_forever()));
     eventually(TEST_TIMEOUT, "a rollback", || {
         rollbacks.iter().any(|rollback| rollback.count() > 0)

@@ -16,7 +16,8 @@ async fn scripts_are_reloaded_after_a_script_flush() {
         ("fair", "fair=true", |request| request),
     ];
     for (kind, params, configure) in kinds {
-        let (lock, other) = (client(&server, params), client(&server, params));
+        let lock = client(&server, params);
+        let other = client(&server, params);
         let mut events = lock.core().events();
         let request = with_op_timeout(kind, 2_000).ttl(ms(1_800));
         let guard = must_acquire(&lock, configure(request)).await;
@@ -57,7 +58,8 @@ async fn responses_to_cancelled_requests_do_not_reach_other_callers() {
     latencies.sort();
     // The limit adapts to the machine's load, so that both outcomes stay frequent.
     let mut max_micros = u64::try_from(latencies[4].as_micros()).unwrap() * 2;
-    let (mut cancelled, mut granted) = (0, 0);
+    let mut cancelled = 0;
+    let mut granted = 0;
     for n in 0..200 {
         let acquire = lock.acquire(long_lived(&format!("key{}", n % 10)));
         match tokio::time::timeout(Duration::from_micros(fastrand::u64(0..max_micros)), acquire)

@@ -47,7 +47,8 @@ async fn an_evicted_claim_is_reported_lost() {
     let [lock, other] = [(); 2].map(|()| client(&server, "acknowledge=eviction"));
     let guard = must_acquire(&lock, long_lived(KEY).ttl(ms(3_000))).await;
     let mut connection = server.connect().unwrap();
-    let (start, data) = (Instant::now(), "x".repeat(10_000));
+    let start = Instant::now();
+    let data = "x".repeat(10_000);
     for n in 0_u64.. {
         connection.call(&["SET", &format!("data{n}"), &data]).unwrap().checked().unwrap();
         if connection.call(&["EXISTS", &format!("lockkit:{KEY}")]).unwrap().number() == Some(0) {
@@ -119,7 +120,8 @@ async fn an_operator_can_connect_to_full_servers_and_free_their_locks() {
     let single = url(&nodes[0], "stored_reentrancy=true");
     for url in [single, format!("redlock://{}?prefix=redlock:", nodes.hosts())] {
         limit_memory("0");
-        let (lock, mut guards) = (client_at(&url), Vec::new());
+        let lock = client_at(&url);
+        let mut guards = Vec::new();
         for request in requests.clone() {
             guards.push(must_acquire(&lock, request).await);
         }
@@ -139,7 +141,7 @@ async fn an_operator_can_connect_to_full_servers_and_free_their_locks() {
 async fn a_replica_is_reported_as_unavailable() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let lock = client(&replica, "");
     let error = lock.ping().await.unwrap_err();
     assert!(is_unavailable(&error) && error.to_string().contains("is a replica"), "{error}");
@@ -238,7 +240,8 @@ async fn acquire_waits_for_a_loading_server() {
 /// connections stay on the old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_reconnects_to_its_endpoint_after_a_demotion() {
-    let (old, new) = (Redis::start().unwrap(), Redis::start().unwrap());
+    let old = Redis::start().unwrap();
+    let new = Redis::start().unwrap();
     let endpoint = Proxy::start(old.address()).unwrap();
     let lock = client_via(&endpoint, "");
     lock.acquire("a").await.unwrap().release().await.unwrap();

@@ -30,7 +30,8 @@ fn try_acquire_succeeds_after_an_idle_timeout_on_a_runtime_that_was_not_running(
 
 #[test]
 fn try_acquire_succeeds_after_sentinel_and_cluster_connections_were_closed() {
-    let (group, cluster) = (Sentinels::start().unwrap(), Cluster::start().unwrap());
+    let group = Sentinels::start().unwrap();
+    let cluster = Cluster::start().unwrap();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     for (url, servers) in [
         (format!("redis+sentinel://{}/{}", group.hosts(), group.name()), group.servers()),
@@ -52,7 +53,8 @@ fn try_acquire_succeeds_after_sentinel_and_cluster_connections_were_closed() {
 async fn try_acquire_succeeds_after_a_switchover_behind_one_address() {
     for read_only in ["yes", "no"] {
         let old = Redis::builder().set("replica-read-only", read_only).start().unwrap();
-        let (new, endpoint) = (Redis::start().unwrap(), Proxy::start(old.address()).unwrap());
+        let new = Redis::start().unwrap();
+        let endpoint = Proxy::start(old.address()).unwrap();
         let lock = client_via(&endpoint, "");
         warm_up(&lock).await;
         endpoint.set_server(new.address());
@@ -68,7 +70,8 @@ async fn try_acquire_succeeds_after_a_switchover_behind_one_address() {
 async fn releases_succeed_on_stale_connections() {
     let check = async |stale, min_hold| {
         let proxied = Proxied::start();
-        let (lock, admin) = (proxied.client("op_timeout=4s"), proxied.client("op_timeout=4s"));
+        let lock = proxied.client("op_timeout=4s");
+        let admin = proxied.client("op_timeout=4s");
         admin.ping().await.unwrap();
         let guard = must_acquire(&lock, long_lived("key").min_hold(min_hold)).await;
         let _forced = must_acquire(&lock, long_lived("forced")).await;
@@ -139,7 +142,8 @@ async fn a_forced_release_keeps_an_idle_connection_that_works() {
 
 #[tokio::test]
 async fn a_redirect_to_a_standalone_client_is_retried_on_a_new_connection() {
-    let (cluster, primary) = (Cluster::start().unwrap(), Redis::start().unwrap());
+    let cluster = Cluster::start().unwrap();
+    let primary = Redis::start().unwrap();
     let proxy = Proxy::start(cluster.nodes()[0].address()).unwrap();
     let lock = client_at(&format!("redis://{}", proxy.address()));
     let mut moved = None;
@@ -217,7 +221,7 @@ async fn a_redlock_try_recovers_its_votes_after_lost_responses() {
     let lock = client_at(&format!("redlock://{}", hosts.join(",")));
     lock.ping().await.unwrap();
     for proxy in &proxies {
-        let cut = Action::CutAtAnswer(conformance_tests::servers::Cut::Reset);
+        let cut = Action::CutAtAnswer(conformance_tests::servers::Disconnect::Reset);
         proxy.rule(Rule::requests(digest("ACQUIRE")).act(cut).times(1));
     }
     let guard = must_try_acquire(&lock, long_lived("key"), "only its own votes exist").await;

@@ -11,7 +11,7 @@ fn stall(primary: &Redis, replica: &Redis) {
     let mut connection = primary.connect().unwrap();
     connection.call(&["PUBLISH", "flush", ""]).unwrap();
     connection.call(&["WAIT", "1", "5000"]).unwrap();
-    replica.process().stop().unwrap();
+    replica.process().pause().unwrap();
     run_command(primary, &["CLIENT", "KILL", "TYPE", "replica"]);
 }
 
@@ -37,7 +37,7 @@ async fn sentinel_grants_a_lost_key_only_after_its_holder_knows() {
         if crashes {
             primary.process().kill().unwrap();
         } else {
-            primary.process().stop().unwrap();
+            primary.process().pause().unwrap();
         }
         replica.process().resume().unwrap();
         group.wait_for_other_primary(primary.port()).unwrap();
@@ -91,7 +91,7 @@ async fn only_the_shard_that_has_failed_over_waits() {
 async fn a_promotion_needs_an_earlier_record_and_costs_one_period() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
-    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     hold(&client(&primary, ""), "key").await.release().await.unwrap();
     wait_for_record(&replica).await;
     // Its connection is opened while the server is still a replica.

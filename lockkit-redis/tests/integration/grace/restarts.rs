@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Framing, Nodes, Proxy, Redis};
-use lockkit_core::internal::{Check, Status};
+use lockkit_core::support::{Check, Status};
 use lockkit_core::{DistributedLock, LockExt, Request, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};
 
@@ -169,7 +169,7 @@ async fn a_balancer_that_alternates_between_old_servers_is_no_change() {
     let lock = client_at(&format!("redis://{}", balancer.address()));
     for turn in 0..4 {
         balancer.set_server(nodes[turn % 2].address());
-        balancer.cut(conformance_tests::servers::Cut::Reset);
+        balancer.disconnect(conformance_tests::servers::Disconnect::Reset);
         assert!(grace_error(&lock, "key").await.is_none(), "turn {turn}");
     }
 }

@@ -23,13 +23,16 @@ async fn measure_handovers(
     waiters: usize,
     count: usize,
 ) -> (CommandCounts, Duration) {
-    let (holder, lock) = (client(server, params), client(server, params));
+    let holder = client(server, params);
+    let lock = client(server, params);
     let guard = must_acquire(&holder, long_lived(KEY)).await;
-    let (grants, (done, mut finished)) =
-        (Arc::new(AtomicUsize::new(0)), tokio::sync::mpsc::channel(1));
+    let grants = Arc::new(AtomicUsize::new(0));
+    let (done, mut finished) = tokio::sync::mpsc::channel(1);
     let mut tasks = JoinSet::new();
     for _ in 0..waiters {
-        let (lock, grants, done) = (lock.clone(), Arc::clone(&grants), done.clone());
+        let lock = lock.clone();
+        let grants = Arc::clone(&grants);
+        let done = done.clone();
         tasks.spawn(async move {
             loop {
                 let guard = lock.acquire(long_lived(KEY).wait_forever()).await.unwrap();
@@ -48,7 +51,8 @@ async fn measure_handovers(
     let start = Instant::now();
     guard.release().await.unwrap();
     let last = within(TEST_TIMEOUT, "all handovers", finished.recv()).await.unwrap();
-    let (sent, took) = (counters::read(server), start.elapsed());
+    let sent = counters::read(server);
+    let took = start.elapsed();
     tasks.shutdown().await;
     drop(last);
     assert!(lock.close(TEST_TIMEOUT).await && holder.close(TEST_TIMEOUT).await);
@@ -97,7 +101,8 @@ async fn handover_cost_is_independent_of_the_number_of_waiters() {
     // The number of repeated attempts is random. A per-waiter cost for 90 more waiters would far
     // exceed this margin.
     let slack = COUNT + max_polls(took_ten) + max_polls(took_hundred);
-    let (few, many) = (ten.scripts, hundred.scripts);
+    let few = ten.scripts;
+    let many = hundred.scripts;
     assert!(many <= few + slack, "10 waiters: {few}, 100 waiters: {many} for {COUNT} handovers");
 }
 
@@ -138,7 +143,8 @@ async fn measure_attempts(params: &str, processes: usize, each: usize) -> usize 
     counters::reset(&server);
     let idle = Instant::now();
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    let (attempts, idle) = (counters::read(&server).scripts, idle.elapsed());
+    let attempts = counters::read(&server).scripts;
+    let idle = idle.elapsed();
 
     let monitor = Monitor::start(&server);
     counters::reset(&server);
@@ -147,7 +153,8 @@ async fn measure_attempts(params: &str, processes: usize, each: usize) -> usize 
     tokio::task::block_in_place(|| {
         children.iter_mut().for_each(|child| child.wait_for_line("all finished"));
     });
-    let (sent, took) = (counters::read(&server), start.elapsed());
+    let sent = counters::read(&server);
+    let took = start.elapsed();
     let handovers = processes * each;
     let polls = (2 * attempts + 1) as f64 * took.as_secs_f64() / idle.as_secs_f64();
     println!(
@@ -225,7 +232,8 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         let mut tasks = JoinSet::new();
         for n in 0..200 {
             let acquire = clients[n % 4].acquire(long_lived(KEY).wait_forever());
-            let (grants, done) = (Arc::clone(&grants), done.clone());
+            let grants = Arc::clone(&grants);
+            let done = done.clone();
             tasks.spawn(async move {
                 let guard = acquire.await.unwrap();
                 if grants.fetch_add(1, Ordering::Relaxed) == COUNT {
@@ -249,7 +257,8 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         let start = Instant::now();
         guard.release().await.unwrap();
         let last = within(TEST_TIMEOUT, "fifty handovers", finished.recv()).await.unwrap();
-        let (sent, took) = (counters::read(&server), start.elapsed());
+        let sent = counters::read(&server);
+        let took = start.elapsed();
         println!("{params} {COUNT} handovers with 200 waiters: {sent:?} in {took:?}");
         // Without a fair queue, a handover costs one release, one attempt per client, and two
         // attempts by the winning client's next waiter: on reaching the front, and on a stale

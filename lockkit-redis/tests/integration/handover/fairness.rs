@@ -26,7 +26,8 @@ async fn a_looping_client_does_not_starve_waiters() {
         let guard = must_acquire(&busy, long_lived(KEY)).await;
         let mut waiters = JoinSet::new();
         for (n, lock) in others.iter().enumerate() {
-            let (acquire, order) = (lock.acquire(long_lived(KEY)), Arc::clone(&order));
+            let acquire = lock.acquire(long_lived(KEY));
+            let order = Arc::clone(&order);
             waiters.spawn(async move {
                 let guard = acquire.await.unwrap();
                 order.lock().unwrap().push(n);
@@ -35,7 +36,8 @@ async fn a_looping_client_does_not_starve_waiters() {
             wait_for_waiters(&busy, KEY, n + 1).await;
         }
         let looping = {
-            let (busy, order) = (busy.clone(), Arc::clone(&order));
+            let busy = busy.clone();
+            let order = Arc::clone(&order);
             tokio::spawn(async move {
                 guard.release().await.unwrap();
                 while order.lock().unwrap().len() < 10 {
@@ -93,7 +95,8 @@ const BUSY_CLIENT_ID: usize = 99;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_entries_of_killed_waiters_expire_concurrently() {
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, "fair=true"), client(&server, "fair=true"));
+    let holder = client(&server, "fair=true");
+    let lock = client(&server, "fair=true");
     let guard = must_acquire(&holder, long_lived(KEY)).await;
     let mut dead: Vec<_> = (0..5).map(|_| Waiters::start(&server, "fair=true", 1)).collect();
     dead.iter_mut().for_each(|child| child.wait_for_line("all queued"));

@@ -82,7 +82,8 @@ pub async fn expect_config_error(lock: &RedisLock, request: Request, context: &s
 
 /// Waits until `name` has `count` waiters, in the client's queue or in the server's fair queue.
 pub async fn wait_for_waiters(lock: &RedisLock, name: &str, count: usize) {
-    let (key, start) = (Key::new(name).unwrap(), Instant::now());
+    let key = Key::new(name).unwrap();
+    let start = Instant::now();
     while lock.core().waiting() != count {
         let holder = lock.inspect(&key).await.unwrap();
         if holder.is_some_and(|holder| holder.waiting == Some(count)) {

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use conformance_tests::{is_on_time, stood_still};
+use conformance_tests::{is_on_time, stall_time};
 use tokio::time::timeout;
 
 /// How often an exceeded limit is checked.
@@ -26,7 +26,7 @@ pub(crate) async fn strictly_within<T>(
 
 /// Like [`is_on_time`], but enforces `limit` in every run.
 pub(crate) fn is_strictly_on_time(took: Duration, limit: Duration) -> bool {
-    took <= limit + stood_still(took)
+    took <= limit + stall_time(took)
 }
 
 async fn wait_while<T>(
@@ -35,7 +35,9 @@ async fn wait_while<T>(
     what: &str,
     future: impl Future<Output = T>,
 ) -> T {
-    let (start, mut future, mut wait) = (Instant::now(), pin!(future), limit);
+    let start = Instant::now();
+    let mut future = pin!(future);
+    let mut wait = limit;
     loop {
         if let Ok(value) = timeout(wait, &mut future).await {
             return value;

@@ -34,7 +34,8 @@ async fn a_user_without_some_of_redissons_channels_keeps_the_other_notifications
     for user in ["none", "some"] {
         let address = server.address();
         let url = format!("redis://{user}:pw@{address}?layout=hash&names=raw&{SLOW_POLLS}");
-        let (lock, other) = (client_at(&url), client_at(&url));
+        let lock = client_at(&url);
+        let other = client_at(&url);
         lock.ping().await.unwrap();
         store_redisson_lock(&server);
         let waiter = tokio::spawn(lock.acquire(long_lived("k")));

@@ -134,7 +134,8 @@ enum Ending {
 
 async fn check_every_ending(mut fixture: Fixture) {
     use Ending::{Drop, Forced, LastOfAnOwner, LongestOfAnOwner, MaxHold, MinHold, Release};
-    let (lock, other) = (fixture.lock.clone(), client_at(&fixture.url));
+    let lock = fixture.lock.clone();
+    let other = client_at(&fixture.url);
     let soon = Duration::from_secs(1);
     for kind in ["lock", "fair", "read", "write"] {
         for ending in [Release, Drop, LastOfAnOwner, LongestOfAnOwner, Forced, MinHold, MaxHold] {

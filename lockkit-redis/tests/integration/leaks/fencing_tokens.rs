@@ -16,8 +16,10 @@ const NAME: &str = "order:lock:1001";
 async fn fencing_tokens_increase_across_expiry_and_deletion() {
     for params in ["", "fair=true", "layout=hash"] {
         let server = Redis::start().unwrap();
-        let (one, two) = (client(&server, params), client(&server, params));
-        let (mut last, mut tokens) = (0, BTreeSet::new());
+        let one = client(&server, params);
+        let two = client(&server, params);
+        let mut last = 0;
+        let mut tokens = BTreeSet::new();
         for n in 0..1_000 {
             let (lock, rival) = if n % 2 == 0 { (&one, &two) } else { (&two, &one) };
             let expires = n % 100 == 99;

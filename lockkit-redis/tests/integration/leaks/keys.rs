@@ -54,7 +54,8 @@ async fn thousands_of_locks_leak_no_keys() {
         ("fair=true", 1_000, 300),
         ("layout=hash&stored_reentrancy=true", 1_000, 300),
     ] {
-        let (one, two) = (client(&server, params), client(&server, params));
+        let one = client(&server, params);
+        let two = client(&server, params);
         for_each(0..uncontended, |n| {
             let lock = one.clone();
             async move { must_acquire(&lock, mixed_request(n)).await.release().await.unwrap() }
@@ -84,9 +85,11 @@ fn key_count(server: &Redis) -> i64 {
 async fn expired_claims_and_timed_out_waiters_leak_no_keys() {
     let server = Redis::start().unwrap();
     for params in ["", "fair=true", "layout=hash", "stored_reentrancy=true"] {
-        let (one, two) = (client(&server, params), client(&server, params));
+        let one = client(&server, params);
+        let two = client(&server, params);
         for_each(0..300, |n| {
-            let (one, two) = (one.clone(), two.clone());
+            let one = one.clone();
+            let two = two.clone();
             async move {
                 let brief = mixed_request(n).ttl(Duration::from_millis(1_200)).renew(false);
                 let guard = must_acquire(&one, brief).await;

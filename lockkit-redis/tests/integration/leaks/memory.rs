@@ -32,7 +32,8 @@ async fn contended_locks_leak_no_client_memory() {
     }
     const PAIRS: usize = 6_000;
     let server = Redis::start().unwrap();
-    let (holder, rival) = (client(&server, ""), client(&server, ""));
+    let holder = client(&server, "");
+    let rival = client(&server, "");
     contended_pairs(&holder, &rival, 0..PAIRS / 2).await;
     let middle = resident_bytes();
     contended_pairs(&holder, &rival, PAIRS / 2..PAIRS).await;

@@ -18,7 +18,8 @@ pub(crate) async fn contend(
 ) {
     let mut pairs = pairs.peekable();
     while pairs.peek().is_some() {
-        let (mut guards, mut waiters) = (Vec::new(), Vec::new());
+        let mut guards = Vec::new();
+        let mut waiters = Vec::new();
         for (name, request) in pairs.by_ref().take(CONCURRENCY) {
             guards.push(must_acquire(holder, long_lived(&name)).await);
             waiters.push((name, tokio::spawn(rival.acquire(request))));

@@ -8,7 +8,8 @@ use crate::batches::{remaining_ttl, renew_all, script_calls};
 
 /// Holds the keys `0`, `1` and so on, on all instances.
 async fn hold(nodes: &Nodes, count: usize) -> (RedisLock, Vec<Box<dyn Contender>>) {
-    let (client, mut holders) = (redlock(nodes, ""), Vec::new());
+    let client = redlock(nodes, "");
+    let mut holders = Vec::new();
     for n in 0..count {
         let key = Key::new(n.to_string()).unwrap();
         let mut holder = client.contend(Claim::new(key, Mode::Exclusive, LONG_TTL * 10));
@@ -62,6 +63,6 @@ async fn an_undecided_claim_does_not_fail_its_batch() {
     let nodes = Nodes::start(3).unwrap();
     let (_client, holders) = hold(&nodes, 3).await;
     delete_lock(&nodes[0], "1");
-    nodes[2].process().stop().unwrap();
+    nodes[2].process().pause().unwrap();
     assert_eq!(renew_all(holders, Duration::from_secs(3)).await, [Some(true), None, Some(true)]);
 }

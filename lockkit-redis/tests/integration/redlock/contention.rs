@@ -7,12 +7,15 @@ use super::*;
 /// Lets `clients` contend for `time`, in which they should complete `min_cycles` lock cycles. On a slow
 /// machine, they continue until they have.
 async fn contend(clients: &[RedisLock], time: Duration, min_cycles: u32) {
-    let (checker, cycles) = (ExclusionChecker::default(), Arc::new(AtomicU32::new(0)));
+    let checker = ExclusionChecker::default();
+    let cycles = Arc::new(AtomicU32::new(0));
     let start = Instant::now();
     let tasks: Vec<_> = clients
         .iter()
         .map(|client| {
-            let (client, checker, cycles) = (client.clone(), checker.clone(), Arc::clone(&cycles));
+            let client = client.clone();
+            let checker = checker.clone();
+            let cycles = Arc::clone(&cycles);
             tokio::spawn(async move {
                 while start.elapsed() < time || cycles.load(Ordering::Relaxed) <= min_cycles {
                     let request = Request::new("k").ttl(TTL).timeout(TEST_TIMEOUT);
@@ -30,7 +33,8 @@ async fn contend(clients: &[RedisLock], time: Duration, min_cycles: u32) {
     for task in tasks {
         task.await.unwrap();
     }
-    let (took, cycles) = (start.elapsed(), cycles.load(Ordering::Relaxed));
+    let took = start.elapsed();
+    let cycles = cycles.load(Ordering::Relaxed);
     assert!(is_on_time(took / cycles, time / min_cycles), "only {cycles} lock cycles in {took:?}");
 }
 
@@ -68,8 +72,8 @@ async fn four_clients_make_progress_with_two_paused_instances() {
     for client in &clients {
         warm_up(client).await;
     }
-    nodes[0].process().stop().unwrap();
-    nodes[1].process().stop().unwrap();
+    nodes[0].process().pause().unwrap();
+    nodes[1].process().pause().unwrap();
     contend(&clients, Duration::from_secs(6), 8).await;
     nodes[0].process().resume().unwrap();
     nodes[1].process().resume().unwrap();

@@ -19,7 +19,8 @@ async fn a_ticket_works_once_with_an_instance_down() {
     let nodes = Nodes::start(3).unwrap();
     let (ticket, _) = detach(&nodes).await;
     nodes[0].process().kill().unwrap();
-    let (worker, rival) = (redlock(&nodes, ""), redlock(&nodes, ""));
+    let worker = redlock(&nodes, "");
+    let rival = redlock(&nodes, "");
     let guard = worker.resume(&ticket).await.unwrap();
     assert!(matches!(rival.resume(&ticket).await, Err(Error::Lost(_))));
     guard.extend().await.unwrap();
@@ -32,13 +33,16 @@ async fn a_ticket_works_once_with_an_instance_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resume_that_wins_only_a_minority_fails_and_releases_it() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let (ticket, token) = detach(nodes).await;
-    let (loser, winner) = (proxied.client("op_timeout=10s"), redlock(nodes, ""));
+    let loser = proxied.client("op_timeout=10s");
+    let winner = redlock(nodes, "");
     warm_up(&loser).await;
     proxies[1..].iter().for_each(|proxy| proxy.hold(Toward::Server));
     let losing = tokio::spawn({
-        let (loser, ticket) = (loser.clone(), ticket.clone());
+        let loser = loser.clone();
+        let ticket = ticket.clone();
         async move { loser.resume(&ticket).await }
     });
     let is_taken = || !stored_value(&nodes[0], "k").unwrap().starts_with(&token.to_string());
@@ -54,7 +58,8 @@ async fn a_resume_that_wins_only_a_minority_fails_and_releases_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undecided_resume_keeps_its_votes_for_the_retry() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let (_, token) = detach(nodes).await;
     let worker = proxied.client("");
     warm_up(&worker).await;

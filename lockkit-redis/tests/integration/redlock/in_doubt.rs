@@ -1,7 +1,7 @@
 //! Requests that take effect although the client receives no response in time.
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Action, Cut, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Rule, Toward};
 
 use super::*;
 use crate::helpers::digest;
@@ -19,14 +19,15 @@ fn executed_set(node: &Redis) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn try_acquire_rolls_back_a_vote_whose_response_was_lost() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let client = proxied.client("");
     warm_up(&client).await;
     store_foreign_lock(&nodes[0], "k");
     store_foreign_lock(&nodes[1], "k");
     // Keep the quorum undecided until the client has seen the connection reset.
     proxies[0].delay(Toward::Client, Duration::from_millis(150));
-    let lost = Action::CutAtAnswer(Cut::Reset);
+    let lost = Action::CutAtAnswer(Disconnect::Reset);
     let attempts = proxies[2].rule(Rule::requests(digest("ACQUIRE")).act(lost).times(1));
     let busy = client.try_acquire(Request::new("k").ttl(LONG_TTL)).await.unwrap();
     assert!(busy.is_none());
@@ -40,7 +41,8 @@ async fn try_acquire_rolls_back_a_vote_whose_response_was_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_duplicate_request_that_arrives_after_the_release_is_rolled_back() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let client = proxied.client("poll_min=20ms&poll_max=100ms");
     warm_up(&client).await;
     store_foreign_lock(&nodes[1], "k");
@@ -73,7 +75,8 @@ async fn a_renewal_confirmed_after_the_deadline_does_not_count() {
         return;
     }
     let proxied = Proxied::start(5);
-    let (client, rival) = (proxied.client(""), redlock(&proxied.nodes, ""));
+    let client = proxied.client("");
+    let rival = redlock(&proxied.nodes, "");
     warm_up(&client).await;
     let ttl = Duration::from_secs(1);
     let guard = client.acquire(Request::new("k").ttl(ttl).op_timeout(ttl)).await.unwrap();
@@ -84,7 +87,7 @@ async fn a_renewal_confirmed_after_the_deadline_does_not_count() {
     let lost = strictly_within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
     let late = BootInstant::now().since(deadline);
     assert!(
-        late < Duration::from_millis(50) + stood_still(late),
+        late < Duration::from_millis(50) + stall_time(late),
         "the loss was reported {late:?} after the deadline"
     );
     assert!(matches!(lost.reason, lockkit_core::LossReason::Expired { .. }), "{lost}");
@@ -98,7 +101,8 @@ async fn a_renewal_confirmed_after_the_deadline_does_not_count() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delayed_request_with_min_hold_is_rolled_back() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let client = proxied.client("");
     warm_up(&client).await;
     let late = Action::Delay(Duration::from_millis(900));

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Action, Cut, Hits, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Hits, Rule, Toward};
 use lockkit_core::{Error, LossReason};
 
 use super::*;
@@ -22,7 +22,8 @@ fn delay_next_rollback(proxy: &Proxy, delay: Duration) -> [Hits; 2] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delayed_rollback_does_not_delete_a_counted_vote() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let client = proxied.client("");
     let rival = redlock(nodes, "");
     warm_up(&client).await;
@@ -35,7 +36,7 @@ async fn a_delayed_rollback_does_not_delete_a_counted_vote() {
     let waiter = spawn_waiter(&client, Request::new("k").ttl(LONG_TTL / 5));
     eventually(TEST_TIMEOUT, "a rollback", || rollbacks.iter().any(|hits| hits.count() > 0)).await;
     // From here on, a quorum needs the first two instances.
-    nodes[2].process().stop().unwrap();
+    nodes[2].process().pause().unwrap();
     delete_lock(&nodes[1], "k");
     let guard = within(TEST_TIMEOUT, "the waiter acquires", waiter).await.unwrap();
     assert!(
@@ -55,7 +56,8 @@ async fn a_delayed_rollback_does_not_delete_a_counted_vote() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_vote_with_a_pending_rollback_does_not_count_for_renewal() {
     let proxied = Proxied::start(3);
-    let (nodes, proxies) = (&proxied.nodes, &proxied.proxies);
+    let nodes = &proxied.nodes;
+    let proxies = &proxied.proxies;
     let client = proxied.client(FAST_POLLS);
     let rival = redlock(nodes, FAST_POLLS);
     warm_up(&client).await;
@@ -73,7 +75,7 @@ async fn a_vote_with_a_pending_rollback_does_not_count_for_renewal() {
     assert_eq!(votes(nodes.iter(), &guard), 3, "including the vote with a pending rollback");
     // Disconnect the holder from the third instance, so that renewals cannot reach a quorum.
     proxies[2].refuse();
-    proxies[2].cut(Cut::Reset);
+    proxies[2].disconnect(Disconnect::Reset);
     let second = within(ttl * 2, "a rival", rival.acquire(Request::new("k").timeout(ttl * 2)));
     let second = second.await.unwrap();
     assert!(!guard.is_held(), "two holders");
@@ -131,14 +133,17 @@ async fn chaos(
     min_cycles: usize,
     mut inject_fault: impl FnMut(usize),
 ) {
-    let (checker, cycles) = (ExclusionChecker::default(), Arc::new(AtomicUsize::new(0)));
+    let checker = ExclusionChecker::default();
+    let cycles = Arc::new(AtomicUsize::new(0));
     let end = Instant::now() + time;
     let is_done = move |cycles: &AtomicUsize| {
         Instant::now() >= end && cycles.load(Ordering::SeqCst) > min_cycles
     };
     let mut tasks = tokio::task::JoinSet::new();
     for client in clients {
-        let (client, checker, cycles) = (client.clone(), checker.clone(), Arc::clone(&cycles));
+        let client = client.clone();
+        let checker = checker.clone();
+        let cycles = Arc::clone(&cycles);
         tasks.spawn(async move {
             while !is_done(&cycles) {
                 let request = Request::new("k").ttl(Duration::from_millis(500)).timeout(PROMPTLY);
@@ -181,7 +186,8 @@ async fn a_majority_reached_after_the_ttl_is_rejected_and_rolled_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_long_wait_nearly_the_whole_ttl_is_left() {
     let proxied = Proxied::start(3);
-    let (holder, client) = (proxied.client(""), proxied.client(SLOW_POLLS));
+    let holder = proxied.client("");
+    let client = proxied.client(SLOW_POLLS);
     warm_up(&client).await;
     let ttl = Duration::from_secs(2);
     let request = || Request::new("k").ttl(ttl).op_timeout(PROMPTLY);
@@ -209,7 +215,8 @@ async fn after_a_long_wait_nearly_the_whole_ttl_is_left() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attempt_that_arrives_after_the_timeout_is_cleaned_up() {
     let proxied = Proxied::start(3);
-    let (client, other) = (proxied.client(""), redlock(&proxied.nodes, FAST_POLLS));
+    let client = proxied.client("");
+    let other = redlock(&proxied.nodes, FAST_POLLS);
     warm_up(&client).await;
     warm_up(&other).await;
     for proxy in &proxied.proxies[..2] {

@@ -40,7 +40,7 @@ async fn without_a_majority_acquire_fails_and_the_lease_expires_on_time() {
     if let Some(deadline) = deadline {
         let late = BootInstant::now().since(deadline);
         assert!(
-            late < Duration::from_millis(50) + stood_still(late),
+            late < Duration::from_millis(50) + stall_time(late),
             "the loss was reported {late:?} after the deadline"
         );
     }
@@ -56,7 +56,8 @@ async fn without_a_majority_acquire_fails_and_the_lease_expires_on_time() {
 async fn the_loss_of_a_minimal_majority_is_reported_before_the_next_grant() {
     let proxied = Proxied::start(3);
     let nodes = &proxied.nodes;
-    let (client, rival) = (proxied.client(""), redlock(nodes, ""));
+    let client = proxied.client("");
+    let rival = redlock(nodes, "");
     warm_up(&client).await;
     warm_up(&rival).await;
     // The third instance never receives the older claim.

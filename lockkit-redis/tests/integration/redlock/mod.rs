@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use crate::helpers::multi_server::*;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Nodes, Proxy, Redis};
-use conformance_tests::{is_on_time, passed_in_own_process, stood_still};
+use conformance_tests::{is_on_time, passed_in_own_process, stall_time};
 use lockkit_core::{BootInstant, DistributedLock, Guard, LockExt, Request};
 use lockkit_redis::RedisLock;
 

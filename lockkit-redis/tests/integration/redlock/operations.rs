@@ -36,7 +36,8 @@ async fn releasing_a_lost_claim_returns_promptly_and_clears_all_instances() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewal_does_not_recreate_an_expired_claim() {
     let nodes = Nodes::start(3).unwrap();
-    let (client, other) = (redlock(&nodes, ""), redlock(&nodes, ""));
+    let client = redlock(&nodes, "");
+    let other = redlock(&nodes, "");
     let ttl = Duration::from_millis(500);
     let key = Key::new("k").unwrap();
     let mut contender = client.contend(Claim::new(key, Mode::Exclusive, ttl));
@@ -57,7 +58,9 @@ async fn renewal_does_not_recreate_an_expired_claim() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_readers_do_not_starve_a_writer() {
     let nodes = Nodes::start(3).unwrap();
-    let (a, b, writer) = (redlock(&nodes, ""), redlock(&nodes, ""), redlock(&nodes, ""));
+    let a = redlock(&nodes, "");
+    let b = redlock(&nodes, "");
+    let writer = redlock(&nodes, "");
     let mut reader = a.shared("k").await.unwrap();
     let waiting = spawn_waiter(&writer, "k");
     let start = Instant::now();
@@ -84,7 +87,8 @@ async fn overlapping_readers_do_not_starve_a_writer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_instances_enforce_min_hold() {
     let nodes = Nodes::start(3).unwrap();
-    let (client, other) = (redlock(&nodes, ""), redlock(&nodes, ""));
+    let client = redlock(&nodes, "");
+    let other = redlock(&nodes, "");
     let min_hold = Duration::from_millis(900);
     let start = Instant::now();
     let guard = client.acquire(Request::new("k").ttl(LONG_TTL).min_hold(min_hold)).await.unwrap();
@@ -100,7 +104,8 @@ async fn the_instances_enforce_min_hold() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspect_and_force_release_use_a_majority() {
     let nodes = Nodes::start(5).unwrap();
-    let (client, other) = (redlock(&nodes, ""), redlock(&nodes, ""));
+    let client = redlock(&nodes, "");
+    let other = redlock(&nodes, "");
     let key = Key::new("k").unwrap();
     assert!(other.inspect(&key).await.unwrap().is_none());
     // A value on a minority of the instances is not a holder.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Nodes, Proxy, Redis, Rule, Toward};
-use lockkit_core::testing::lock_thread_tasks;
+use lockkit_core::testing::background_tasks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{LockExt, Request};
 use lockkit_redis::RedisLock;
@@ -33,7 +33,7 @@ async fn leave_pending_cleanup(nodes: &Nodes, proxies: &[Proxy], client: &RedisL
     // Let the delayed request time out.
     tokio::time::sleep(Duration::from_millis(400)).await;
     guard.release().await.unwrap();
-    nodes[1].process().stop().unwrap();
+    nodes[1].process().pause().unwrap();
     client.acquire(request()).await.unwrap().release().await.unwrap();
     proxies[0].delay(Toward::Client, Duration::from_millis(100));
     drop(client.acquire(request()).await.unwrap());
@@ -49,7 +49,7 @@ async fn leave_pending_min_hold(nodes: &Nodes, _: &[Proxy], client: &RedisLock) 
     let has_key =
         |node: &Redis| node.command(&["EXISTS", "lockkit:kept"]).unwrap().number() == Some(1);
     eventually(SHUTDOWN_TIMEOUT, "all votes", || nodes.iter().all(has_key)).await;
-    nodes[1].process().stop().unwrap();
+    nodes[1].process().pause().unwrap();
     guard.release().await.unwrap();
     // Let the request to the paused instance time out.
     tokio::time::sleep(SHUTDOWN_TIMEOUT / 5).await;
@@ -68,11 +68,11 @@ async fn check_shutdown(close: bool, scenario: impl AsyncFn(&Nodes, &[Proxy], &R
     scenario(&nodes, &proxies, &client).await;
     if close {
         assert!(client.close(SHUTDOWN_TIMEOUT).await);
-        eventually(TASKS_TIMEOUT, "no tasks after closing the client", || lock_thread_tasks() == 0)
+        eventually(TASKS_TIMEOUT, "no tasks after closing the client", || background_tasks() == 0)
             .await;
     }
     drop(client);
-    eventually(TASKS_TIMEOUT, "no tasks after dropping the client", || lock_thread_tasks() == 0)
+    eventually(TASKS_TIMEOUT, "no tasks after dropping the client", || background_tasks() == 0)
         .await;
     for proxy in &proxies {
         proxy.wait_until_open(0, SHUTDOWN_TIMEOUT).unwrap();

@@ -23,7 +23,8 @@ async fn simultaneous_clients_acquire_one_at_a_time() {
     let tasks: Vec<_> = clients
         .iter()
         .map(|client| {
-            let (client, checker) = (client.clone(), checker.clone());
+            let client = client.clone();
+            let checker = checker.clone();
             let barrier = Arc::clone(&barrier);
             tokio::spawn(async move {
                 for _ in 0..ROUNDS {
@@ -78,7 +79,8 @@ async fn without_a_quorum_every_vote_is_rolled_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_split_vote_is_retried_on_a_slow_network() {
     let proxied = Proxied::start(3);
-    let (nodes, client) = (&proxied.nodes, proxied.client("op_timeout=10s"));
+    let nodes = &proxied.nodes;
+    let client = proxied.client("op_timeout=10s");
     warm_up(&client).await;
     for proxy in &proxied.proxies {
         proxy.delay(Toward::Client, Duration::from_millis(200));
@@ -120,7 +122,7 @@ async fn a_rollback_publishes_no_notification() {
     assert!(client.try_acquire("k").await.unwrap().is_none());
     eventually(PROMPTLY, "the votes are rolled back", || count_with_key(&nodes[2..], "k") == 0)
         .await;
-    subscriber.set_limit(NO_STALL_LIMIT).unwrap();
+    subscriber.set_timeout(NO_STALL_LIMIT).unwrap();
     assert!(subscriber.read().is_err());
 }
 

@@ -39,7 +39,8 @@ async fn one_of_two_simultaneous_callers_wins_with_an_instance_down() {
         let request = Request::new(format!("k{round}"));
         let rival = if round % 2 == 0 { request.clone() } else { request.clone().shared() };
         let results = tokio::join!(clients[0].try_acquire(request), clients[1].try_acquire(rival));
-        let (a, b) = (results.0.unwrap(), results.1.unwrap());
+        let a = results.0.unwrap();
+        let b = results.1.unwrap();
         assert!(a.is_some() != b.is_some(), "expected one winner: {a:?}, {b:?}");
     }
 }
@@ -51,7 +52,7 @@ async fn a_holder_that_is_visible_on_a_minority_makes_the_key_busy() {
     warm_up(&client).await;
     // The holder's second vote is on the instance that fails.
     store_vote(&nodes[0]);
-    nodes[2].process().stop().unwrap();
+    nodes[2].process().pause().unwrap();
     assert!(client.try_acquire("k").await.unwrap().is_none());
     nodes[2].process().kill().unwrap();
     for request in [Request::new("k"), Request::new("k").shared()] {

@@ -25,7 +25,8 @@ async fn a_job_record_is_found_through_any_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_needs_every_instance_and_other_operations_a_majority() {
     let nodes = Nodes::start(3).unwrap();
-    let (client, name) = (redlock(&nodes, ""), Key::new("mark").unwrap());
+    let client = redlock(&nodes, "");
+    let name = Key::new("mark").unwrap();
     nodes[0].process().kill().unwrap();
     client.raise_watermark(&name, 7).await.unwrap();
     assert!(matches!(client.remove_watermark(&name).await, Err(Error::Unavailable(_))));
@@ -44,7 +45,8 @@ async fn a_removal_needs_every_instance_and_other_operations_a_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_finds_the_last_copy_and_repairs_the_other_instances() {
     let proxied = Proxied::start(3);
-    let (nodes, name) = (&proxied.nodes, Key::new("job:k").unwrap());
+    let nodes = &proxied.nodes;
+    let name = Key::new("job:k").unwrap();
     let last = client_at(&format!("redis://{}", nodes[2].address()));
     last.raise_watermark(&name, 7).await.unwrap();
     proxied.proxies[2].delay(Toward::Client, Duration::from_millis(50));

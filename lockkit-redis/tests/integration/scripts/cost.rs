@@ -63,7 +63,8 @@ fn handover_cost(mode: &str, waiters: usize) -> HashMap<String, usize> {
 #[test]
 fn handover_cost_is_independent_of_the_queue_length() {
     for mode in ["x", "s"] {
-        let (few, many) = (handover_cost(mode, 100), handover_cost(mode, 1_000));
+        let few = handover_cost(mode, 100);
+        let many = handover_cost(mode, 1_000);
         println!("{mode}: three handovers: {few:?}");
         assert_eq!(few, many, "{mode}");
     }
@@ -88,7 +89,8 @@ fn claim_cost(mode: &str, holders: usize) -> HashMap<String, usize> {
 #[test]
 fn claim_cost_is_independent_of_the_number_of_holders() {
     for mode in ["s", "p5000"] {
-        let (few, many) = (claim_cost(mode, 100), claim_cost(mode, 1_000));
+        let few = claim_cost(mode, 100);
+        let many = claim_cost(mode, 1_000);
         println!("{mode}: {few:?}");
         assert_eq!(few, many, "{mode}");
         assert!(!few.contains_key("hgetall"), "{few:?}");

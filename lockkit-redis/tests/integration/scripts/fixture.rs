@@ -152,7 +152,8 @@ impl Fixture {
     }
 
     pub(crate) fn release(&self, attempt: &Attempt) -> i64 {
-        let (token, mode) = (attempt.token.as_bytes(), attempt.mode.as_bytes());
+        let token = attempt.token.as_bytes();
+        let mode = attempt.mode.as_bytes();
         let fair: &[u8] = if attempt.fair { b"1" } else { b"0" };
         self.run_int("release", &[CHANNEL, token, fair, REDISSON_CHANNEL, mode])
     }
@@ -164,7 +165,8 @@ impl Fixture {
 
     /// Moves claim `from` to the token, TTL and label of `to`. Returns its fencing token.
     pub(crate) fn resume(&self, from: usize, to: &Attempt) -> Option<i64> {
-        let (from, ttl) = (token(from), to.ttl.to_string());
+        let from = token(from);
+        let ttl = to.ttl.to_string();
         let [from, token, mode, ttl] = [&from, &to.token, &to.mode, &ttl].map(String::as_bytes);
         match AcquireReply::read(&self.run("resume", &[from, token, mode, ttl, &to.label, CHANNEL]))
         {
@@ -286,8 +288,10 @@ pub(crate) struct Attempt {
 }
 
 pub(crate) fn attempt(mode: &str, n: usize) -> Attempt {
-    let (token, mode) = (token(n), mode.to_owned());
-    let (owner, label) = (Vec::new(), Vec::new());
+    let token = token(n);
+    let mode = mode.to_owned();
+    let owner = Vec::new();
+    let label = Vec::new();
     Attempt {
         token,
         mode,
@@ -339,7 +343,8 @@ impl Attempt {
 
     pub(crate) fn argv(&self, fixture: &Fixture) -> Vec<Vec<u8>> {
         let stage = if self.will_wait { "wait" } else { "try" };
-        let (fair, ttl) = (if self.fair { "1" } else { "0" }, self.ttl.to_string());
+        let fair = if self.fair { "1" } else { "0" };
+        let ttl = self.ttl.to_string();
         let text_args =
             [&self.token, &self.mode, &ttl, stage, fair, self.layout].map(str::as_bytes);
         let bytes = [self.owner.as_slice(), self.label.as_slice()];

@@ -33,8 +33,8 @@ fn a_hash_without_an_owner_uses_the_token_as_owner() {
 #[test]
 fn an_owner_reenters_and_each_claim_counts_once() {
     let fixture = Fixture::start();
-    let (mut subscriber, mut redisson) =
-        (Subscriber::new(&fixture, CHANNEL), Subscriber::new(&fixture, REDISSON_CHANNEL));
+    let mut subscriber = Subscriber::new(&fixture, CHANNEL);
+    let mut redisson = Subscriber::new(&fixture, REDISSON_CHANNEL);
     for owner in [&b"job"[..], BINARY, b"f", b"t:x"] {
         let count = || {
             let field = [b"o:", owner].concat();

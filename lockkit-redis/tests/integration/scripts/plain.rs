@@ -73,7 +73,8 @@ fn a_repeated_attempt_adds_a_fencing_token_to_a_fast_path_claim() {
 fn a_busy_reply_reports_the_holder_and_the_remaining_ttl() {
     let fixture = Fixture::start();
     for form in ["t", "f", "s"] {
-        let (now, now_us) = (fixture.now(), fixture.now_us());
+        let now = fixture.now();
+        let now_us = fixture.now_us();
         let number = match form {
             "t" => LONG_TTL,
             "f" => now_us - 3_000_000,

@@ -120,7 +120,8 @@ fn expired_and_cancelled_waiters_lose_their_position() {
 fn readers_acquire_together_up_to_the_next_writer() {
     let fixture = Fixture::start();
     let mut subscriber = Subscriber::new(&fixture, CHANNEL);
-    let (reader, writer) = (|n| shared(n).fair().waiting(), |n| exclusive(n).fair().waiting());
+    let reader = |n| shared(n).fair().waiting();
+    let writer = |n| exclusive(n).fair().waiting();
     fixture.expect_granted(&exclusive(1).fair());
     fixture.expect_busy(&reader(2));
     fixture.expect_busy(&reader(3));

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use lockkit_core::internal::check_file_size;
-use lockkit_core::support::redact;
+use lockkit_core::support::{check_file_size, redact};
 use lockkit_core::url::{Params, TlsFiles};
 use lockkit_core::{Error, Result};
 

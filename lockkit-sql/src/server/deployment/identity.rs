@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Core;
-use lockkit_core::internal::{Check, Finding, Level};
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Check, Finding, Level, Mutex};
 
 /// What a server reports about itself. A part is `None` if the server has none or hides it.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::{Identity, Incarnation, Survives};
+use lockkit_core::support::{Identity, Incarnation, Survives};
 
 use super::Usage;
 use crate::server::driver::probe::Values;

@@ -12,7 +12,7 @@ pub(crate) mod privileges;
 mod standby_names;
 pub(super) mod user_schemas;
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
+use lockkit_core::support::{Check, Finding, Level, Status};
 use lockkit_core::{Core, Result};
 
 use self::identity::Identity;

@@ -1,6 +1,6 @@
 //! The checks for MySQL and MariaDB.
 
-use lockkit_core::internal::{Check, Finding, Level, Survives};
+use lockkit_core::support::{Check, Finding, Level, Survives};
 
 use super::identity::Identity;
 use super::incarnation::{self, Found};

@@ -1,6 +1,6 @@
 //! Checks the definition of a lock table in MySQL and MariaDB.
 
-use lockkit_core::internal::{Check, Finding};
+use lockkit_core::support::{Check, Finding};
 
 use super::Usage;
 use crate::common::strategy::Strategy;

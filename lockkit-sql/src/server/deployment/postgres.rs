@@ -1,6 +1,6 @@
 //! The checks for PostgreSQL. They need no privileges beyond the defaults.
 
-use lockkit_core::internal::{Check, Finding, Survives};
+use lockkit_core::support::{Check, Finding, Survives};
 
 use super::identity::Identity;
 use super::incarnation::{self, Found};
@@ -144,7 +144,8 @@ fn fsync(values: &Values) -> Option<Finding> {
 
 /// Finds something only behind a pooler. A direct connection changes the setting for its session.
 fn asynchronous_commits(values: &Values) -> Option<Finding> {
-    let (cause, remedy) = ("synchronous_commit = off", "set it to `on` for this user");
+    let cause = "synchronous_commit = off";
+    let remedy = "set it to `on` for this user";
     (values.get("commit")? == "off").then(|| non_durable_commits(cause, remedy))
 }
 
@@ -254,7 +255,8 @@ mod tests {
 
     #[test]
     fn only_standbys_may_satisfy_a_synchronous_commit() {
-        let (stands_in, safe) = ("in place of a standby", "Passed");
+        let stands_in = "in place of a standby";
+        let safe = "Passed";
         for (values, expected) in [
             ("standby_names= physical=pg_receivewal logical=cdc", safe),
             ("standby_names=a physical=a physical=pg_receivewal logical=cdc", safe),

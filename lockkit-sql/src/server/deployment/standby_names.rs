@@ -62,7 +62,9 @@ impl StandbyNames {
 
 /// Splits a list of names that may be double-quoted.
 fn parse_names(list: &str) -> Vec<String> {
-    let (mut names, mut name, mut quoted) = (Vec::new(), String::new(), false);
+    let mut names = Vec::new();
+    let mut name = String::new();
+    let mut quoted = false;
     let mut chars = list.chars().chain([',']).peekable();
     while let Some(c) = chars.next() {
         match c {

@@ -3,7 +3,7 @@
 //! That path selects a table in the schema that has the user's name, or else in `public`. Of several
 //! such tables, only the oldest may be used, so a stray one never stops the established clients.
 
-use lockkit_core::internal::{Check, Finding};
+use lockkit_core::support::{Check, Finding};
 
 use super::Usage;
 use crate::common::strategy::Strategy;

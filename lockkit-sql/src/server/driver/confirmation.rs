@@ -142,7 +142,8 @@ impl ConfirmedRequest {
 }
 
 async fn confirm(conn: &mut Connection, is_slow: bool, warned: bool) -> Result<(), SqlError> {
-    let (driver, wait) = (&mut conn.driver, &mut conn.properties.replica_wait);
+    let driver = &mut conn.driver;
+    let wait = &mut conn.properties.replica_wait;
     let doubt = match wait {
         ReplicaWait::Postgres { enabled, may_list_senders, .. } => {
             let standbys = read_standbys(driver, enabled, *may_list_senders, warned).await;
@@ -216,7 +217,9 @@ async fn read_standbys(
     loop {
         let result = driver.run_text(standbys_at(&position, may_list_senders)).await?;
         let row = result.rows.first().ok_or(sqlx::Error::RowNotFound)?;
-        let (required, senders, visible) = (row.int(0)?, row.int(1)?, row.int(2)?);
+        let required = row.int(0)?;
+        let senders = row.int(1)?;
+        let visible = row.int(2)?;
         *enabled = required > 0;
         if row.int(3)? >= required {
             return Ok(Standbys::Confirmed);

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::TryStreamExt;
 use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Core, Reading};
+use lockkit_core::{BootInstant, ClockSample, Core};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 
@@ -42,7 +42,7 @@ pub(crate) struct ServerProperties {
     /// failover. `None` if any node of a cluster may, and on a direct connection to PostgreSQL.
     pub(crate) server_id: Option<i64>,
     pub(crate) replica_wait: ReplicaWait,
-    pub(crate) clock: Option<Reading>,
+    pub(crate) clock: Option<ClockSample>,
 }
 
 /// An open connection and its metadata. Always boxed, because each request moves it several times.
@@ -332,8 +332,8 @@ impl Row {
     }
 
     /// Reads the server's time in Unix microseconds, from a statement that was `sent` at that local time.
-    pub(crate) fn clock(&self, index: usize, sent: SystemTime) -> Option<Reading> {
-        Reading::of_micros(self.int(index).ok()?.try_into().ok()?, sent)
+    pub(crate) fn clock(&self, index: usize, sent: SystemTime) -> Option<ClockSample> {
+        ClockSample::of_micros(self.int(index).ok()?.try_into().ok()?, sent)
     }
 
     /// Reads ASCII from a PostgreSQL text column or a MySQL binary column.

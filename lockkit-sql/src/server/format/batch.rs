@@ -50,7 +50,9 @@ impl BatchStatements {
             keys.push(' ');
         }
         let tokens: Vec<_> = claims.iter().map(|(_, token)| token.to_string()).collect();
-        let (table, keys, tokens) = (self.table.as_str(), keys.trim_end(), tokens.join(" "));
+        let table = self.table.as_str();
+        let keys = keys.trim_end();
+        let tokens = tokens.join(" ");
         // The subqueries hide the arrays' length. If the planner knew it, it would prefer a scan of
         // the whole table to the index.
         let text = format!(

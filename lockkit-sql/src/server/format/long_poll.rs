@@ -45,7 +45,8 @@ pub(crate) fn wait_for_change(
          WHERE name IN ('', {keys}) AND CONCAT({state}, ' ', name) IN ({pairs})",
         table.as_str()
     );
-    let (ticks, seconds) = (duration.div_duration_f64(interval).ceil(), interval.as_secs_f64());
+    let ticks = duration.div_duration_f64(interval).ceil();
+    let seconds = interval.as_secs_f64();
     format!(
         "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; \
          WITH RECURSIVE `lockkit ticks` (n) AS \

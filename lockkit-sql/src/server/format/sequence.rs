@@ -32,7 +32,8 @@ pub(crate) fn next_token() -> String {
             "pg_advisory_xact_lock({sequence}::int, (s.drawn / {RANGE} + {offset})::bit(32)::int)"
         )
     };
-    let (lock_range, lock_next_range) = (lock(0), lock(1));
+    let lock_range = lock(0);
+    let lock_next_range = lock(1);
     // `CASE` fixes the order of evaluation. The lock function never returns null.
     format!(
         "(SELECT CASE WHEN s.drawn > s.now - {MAX_LAG} THEN s.drawn

@@ -3,7 +3,7 @@
 //! Each [`Sighting`] is a row of the watermark table. Its `name` starts with the byte 0xFF, so it is not
 //! the name of a watermark. A row is added for each restart or failover.
 
-use lockkit_core::internal::Sighting;
+use lockkit_core::support::Sighting;
 
 use super::dialect::{Dialect, WRITABLE};
 use super::hex::literal;

@@ -59,7 +59,9 @@ pub(crate) struct Statement {
 impl Statement {
     /// Parses `text`, in which `{name}` is a placeholder if `names` contains `name`.
     pub(crate) fn new(dialect: Dialect, text: &str, names: &[&'static str]) -> Self {
-        let (mut prepared, mut order, mut parts) = (String::new(), Vec::new(), Vec::new());
+        let mut prepared = String::new();
+        let mut order = Vec::new();
+        let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, name, after)) = next_placeholder(rest, names) {
             prepared.push_str(before);

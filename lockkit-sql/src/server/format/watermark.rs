@@ -77,7 +77,8 @@ FROM (SELECT (SELECT relnamespace FROM pg_class
 /// The owner changes first, because that also transfers the privileges granted to the old owner. A
 /// member that does not inherit the new owner's privileges must then assume its role to grant.
 pub(crate) fn copy_access(lock_table: &TableName) -> String {
-    let (locks, watermarks) = (lock_table.as_str(), lock_table.watermarks());
+    let locks = lock_table.as_str();
+    let watermarks = lock_table.watermarks();
     format!(
         r#"DO $$DECLARE locks record; command text; previous text := current_setting('role'); BEGIN
 SELECT format('%s.{watermarks}', relnamespace::regnamespace) AS target, relowner,
@@ -100,7 +101,8 @@ PERFORM set_config('role', previous, true); END$$"#
 
 /// PostgreSQL: if the two tables have different owners, returns the statement that corrects that.
 pub(crate) fn other_owner(lock_table: &TableName) -> String {
-    let (locks, watermarks) = (lock_table.as_str(), lock_table.watermarks());
+    let locks = lock_table.as_str();
+    let watermarks = lock_table.watermarks();
     format!(
         r#"SELECT format('ALTER TABLE %s.{watermarks} OWNER TO %s', l.relnamespace::regnamespace,
   l.relowner::regrole)
@@ -124,7 +126,8 @@ pub(crate) fn read(dialect: Dialect, table: &str, names: &[Key]) -> String {
 /// Returns the first [`PAGE_SIZE`] names in `range`, hex-encoded.
 pub(crate) fn list(dialect: Dialect, table: &str, range: &Range<Vec<u8>>) -> String {
     let hex = if dialect == Dialect::MySql { "HEX(name)" } else { "encode(name, 'hex')" };
-    let (from, until) = (literal(dialect, &range.start), literal(dialect, &range.end));
+    let from = literal(dialect, &range.start);
+    let until = literal(dialect, &range.end);
     format!(
         "SELECT {hex} FROM {table} WHERE name >= {from} AND name < {until} \
          ORDER BY name LIMIT {PAGE_SIZE}{}",

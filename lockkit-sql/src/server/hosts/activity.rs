@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use lockkit_core::internal::{Liveness, step_by_step};
-use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Deadline, until_taken_over};
+use lockkit_core::support::{Liveness, Outcome, step_by_step};
+use lockkit_core::{BootInstant, Deadline, until_handed_off};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -113,7 +112,7 @@ impl Connector {
         mut response: impl Future<Output = T> + Unpin,
     ) -> Result<T, SqlError> {
         // Most statements complete in the caller's task, and then need no timer.
-        if let Some(response) = until_taken_over(&mut response).await {
+        if let Some(response) = until_handed_off(&mut response).await {
             return Ok(response);
         }
         let delay = deadline.hedge_delay();

@@ -194,7 +194,8 @@ impl ApplicationPool {
             core.warn(POOL_MOVED);
             current.address().into()
         };
-        let (options, core) = (current.clone(), core.clone());
+        let options = current.clone();
+        let core = core.clone();
         let prepare = tokio::task::spawn_blocking(move || options.prepare(target, &core));
         let Ok(Ok(prepared)) = tokio::time::timeout(timeout, prepare).await else {
             return prepared;

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::rounded;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Outcome, rounded};
 use lockkit_core::{BootInstant, Core, Deadline, Result};
 use tokio::sync::Semaphore;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::internal::Finding;
+use lockkit_core::support::Finding;
 use lockkit_core::{Core, Result};
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::{MAX_FILE_MIB, read_file};
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{MAX_FILE_MIB, Mutex, read_file};
 use lockkit_core::url::{TlsCache, TlsFiles};
 use lockkit_core::{Core, Result};
 use sqlx::postgres::PgConnectOptions;
@@ -63,7 +62,9 @@ fn read(path: &Path) -> io::Result<String> {
 
 /// Returns the password of the first matching line, `host:port:database:user:password`.
 fn find(text: &str, options: &PgConnectOptions) -> Option<String> {
-    let (host, port, user) = (options.get_host(), options.get_port(), options.get_username());
+    let host = options.get_host();
+    let port = options.get_port();
+    let user = options.get_username();
     let socket = options.get_socket().and_then(|path| path.to_str());
     // The second host and the second database are the driver's spellings.
     let accepted: [&[&str]; 4] = [
@@ -83,7 +84,8 @@ fn find(text: &str, options: &PgConnectOptions) -> Option<String> {
 
 /// Splits a line into at most five fields, and removes the backslashes that escape `:` and `\`.
 fn split(line: &str) -> Vec<String> {
-    let (mut fields, mut field) = (Vec::new(), String::new());
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut characters = line.chars();
     while let Some(character) = characters.next() {
         match character {

@@ -138,8 +138,10 @@ impl Hosts {
         // The ranks that have not been tried, followed by those that have failed. A standby may be
         // promoted while an unresponsive host keeps the search running.
         let mut queue: VecDeque<usize> = (1..self.candidates.len()).collect();
-        let (mut newest, mut due) = (0, search.started + self.delay());
-        let (mut last_error, mut final_error) = (None, None);
+        let mut newest = 0;
+        let mut due = search.started + self.delay();
+        let mut last_error = None;
+        let mut final_error = None;
         while !search.attempts.is_empty() {
             let has_untried = newest + 1 < self.candidates.len();
             let may_repeat = !queue.is_empty() && due < search.started + self.timeout;
@@ -174,7 +176,8 @@ impl Hosts {
                 None => {}
             }
             let Some(rank) = queue.pop_front() else { continue };
-            let (hosts, handshake) = (Arc::clone(self), handshake.clone());
+            let hosts = Arc::clone(self);
+            let handshake = handshake.clone();
             let index = self.index(&search, rank);
             let future = Box::pin(async move {
                 let candidate = &hosts.candidates[index];
@@ -235,7 +238,8 @@ impl Hosts {
             let (rank, Ok(_)) = search.next_result().await else { continue };
             let limit = self.share(self.timeout).saturating_mul(saturating_u32(rank + 1));
             if search.started.elapsed() < limit {
-                let (slow, order) = (self.index(&search, rank), Ordering::Relaxed);
+                let slow = self.index(&search, rank);
+                let order = Ordering::Relaxed;
                 // The exchange fails if the client has moved to another host in the meantime.
                 let _ = self.current.compare_exchange(chosen, slow, order, order);
             }

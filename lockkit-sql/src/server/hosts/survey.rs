@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use lockkit_core::internal::{Check, Finding};
+use lockkit_core::support::{Check, Finding};
 use lockkit_core::{Core, Deadline, Result};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Deadline;
-use lockkit_core::internal::Rank;
+use lockkit_core::support::Rank;
 
 use super::{Shared, idle, spawn};
 use crate::server::driver::connection::{Connection, QueryResult, Request};

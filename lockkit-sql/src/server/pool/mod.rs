@@ -21,8 +21,7 @@ mod state;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use lockkit_core::internal::Rank;
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Mutex, Outcome, Rank};
 use lockkit_core::{BootInstant, Deadline};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};

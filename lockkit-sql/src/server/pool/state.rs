@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use lockkit_core::internal::{Rank, RequestQueue};
+use lockkit_core::support::{Rank, RequestQueue};
 use lockkit_core::{BootInstant, Priority};
 
 use super::groups::Groups;

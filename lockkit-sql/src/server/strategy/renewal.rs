@@ -102,7 +102,8 @@ impl BatchRenewer {
 
 /// Puts the `n`th claim of each key into group `n`.
 fn group_by_occurrence(claims: &[ClaimId]) -> Groups {
-    let (mut groups, mut counts) = (Groups::new(), HashMap::with_capacity(claims.len()));
+    let mut groups = Groups::new();
+    let mut counts = HashMap::with_capacity(claims.len());
     for (index, (key, _)) in claims.iter().enumerate() {
         let count = counts.entry(key).or_insert(0);
         groups.entry(*count).or_default().push(index);

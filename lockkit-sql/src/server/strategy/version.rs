@@ -65,7 +65,9 @@ impl VersionStrategy {
 fn decode_row(result: &QueryResult) -> Result<Option<VersionRow>> {
     let micros = |n: i64| Duration::from_micros(u64::try_from(n).unwrap_or(0));
     let decode = |row: &Row| {
-        let (ends, since, now) = (row.int(2)?, row.int(3)?, row.int(5)?);
+        let ends = row.int(2)?;
+        let since = row.int(3)?;
+        let now = row.int(5)?;
         Ok(VersionRow {
             version: row.int(0)?,
             is_held: ends > now,

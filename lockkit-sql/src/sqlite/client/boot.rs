@@ -171,7 +171,8 @@ mod tests {
     #[test]
     fn timestamps_are_monotonic() {
         let boot = BootClock::read(false).unwrap();
-        let (a, b) = (boot.now(), boot.now());
+        let a = boot.now();
+        let b = boot.now();
         assert!(b.timestamp >= a.timestamp && b.sent >= a.sent);
     }
 }

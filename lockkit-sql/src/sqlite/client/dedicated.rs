@@ -7,8 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::internal::rounded;
-use lockkit_core::support::{jitter, redact_path};
+use lockkit_core::support::{jitter, redact_path, rounded};
 use lockkit_core::{Deadline, Error, Result};
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteQueryResult, SqliteRow};

@@ -260,7 +260,8 @@ mod tests {
         use std::os::unix::fs::symlink;
 
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+        let first = dir.path().join("first");
+        let second = dir.path().join("second");
         assert_eq!(creation_directory(&first), dir.path());
         symlink("second", &first).unwrap();
         assert_eq!(creation_directory(&first), dir.path());

@@ -14,8 +14,7 @@ pub(crate) mod retry;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use lockkit_core::internal::rounded;
-use lockkit_core::support::redact_path;
+use lockkit_core::support::{redact_path, rounded};
 use lockkit_core::{Deadline, Error, Key, Result};
 use sqlx::sqlite::SqliteRow;
 
@@ -121,7 +120,8 @@ impl Client {
 
     /// Reads the claims of `key`, for the `table` strategy.
     pub(crate) async fn read_claims(&self, key: &Key, deadline: Deadline) -> Result<KeySnapshot> {
-        let (read, boot) = (&self.db.statements.read, &self.db.boot.id[..]);
+        let read = &self.db.statements.read;
+        let boot = &self.db.boot.id[..];
         let query =
             |now| sqlx::query(read.sql()).bind(key.as_str().as_bytes()).bind(boot).bind(now);
         self.read(deadline, query, decode_claims).await

@@ -161,7 +161,8 @@ async fn schema_exists(db: &Database, conn: &mut SqliteConnection) -> Result<boo
     }
     let rows = query.fetch_all(conn).await?;
     for row in &rows {
-        let (name, sql): (String, Option<String>) = (row.try_get(0)?, row.try_get(1)?);
+        let name: String = row.try_get(0)?;
+        let sql: Option<String> = row.try_get(1)?;
         let expected =
             objects.iter().find(|(known, _)| *known == name).map(|(_, sql)| normalize(sql));
         if expected != sql.map(|sql| normalize(&sql)) {

@@ -15,7 +15,8 @@ async fn a_killed_connection_reports_a_loss_and_frees_the_key() {
     for server in Db::start_both() {
         for strategy in PINNED_STRATEGIES {
             let parameters = format!("strategy={strategy}");
-            let (holder, rival) = (server.client(&parameters), server.client(&parameters));
+            let holder = server.client(&parameters);
+            let rival = server.client(&parameters);
             let guard = holder.acquire(request()).await.unwrap();
             assert!(server.kill_lock_connections() > 0);
             let next = rival.acquire(request()).await.unwrap();
@@ -47,7 +48,8 @@ async fn an_attempt_cancelled_before_its_response_is_undone() {
         for strategy in PINNED_STRATEGIES {
             let parameters = format!("strategy={strategy}");
             let (proxy, url) = server.start_proxy();
-            let (client, rival) = (connect(&url, &parameters), server.client(&parameters));
+            let client = connect(&url, &parameters);
+            let rival = server.client(&parameters);
             // Connects, and creates the key's rows.
             let long_ttl = WAIT_TIMEOUT * 6;
             warm_up(&client, request().ttl(long_ttl)).await;
@@ -83,8 +85,8 @@ async fn a_dead_idle_connection_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_lost_before_its_fencing_token_is_issued_is_not_granted() {
     let server = Db::Postgres(Postgres::start().unwrap());
-    let (client, rival) =
-        (server.client("strategy=for-update"), server.client("strategy=for-update"));
+    let client = server.client("strategy=for-update");
+    let rival = server.client("strategy=for-update");
     for client in [&client, &rival] {
         client.acquire(request()).await.unwrap().release().await.unwrap();
     }
@@ -108,7 +110,8 @@ async fn a_waiter_survives_a_killed_connection() {
     for server in Db::start_both() {
         for strategy in PINNED_STRATEGIES {
             let parameters = format!("strategy={strategy}");
-            let (holder, waiter) = (server.client(&parameters), server.client(&parameters));
+            let holder = server.client(&parameters);
+            let waiter = server.client(&parameters);
             let guard = holder.acquire(request().renew(false).ttl(TTL * 20)).await.unwrap();
             let waiting = tokio::spawn(waiter.acquire(request()));
             server.kill_waiter();
@@ -125,7 +128,7 @@ async fn a_lock_survives_a_short_server_pause() {
         for strategy in PINNED_STRATEGIES {
             let client = server.client(&format!("strategy={strategy}"));
             let guard = client.acquire(request().op_timeout(TTL / 6)).await.unwrap();
-            server.process().stop().unwrap();
+            server.process().pause().unwrap();
             // Long enough to cover a renewal and to exceed the request timeout.
             tokio::time::sleep(TTL / 2).await;
             server.process().resume().unwrap();
@@ -141,7 +144,7 @@ async fn a_long_server_pause_ends_the_lock_at_its_deadline() {
     for server in Db::start_both() {
         let client = server.client("strategy=for-update");
         let guard = client.acquire(request()).await.unwrap();
-        server.process().stop().unwrap();
+        server.process().pause().unwrap();
         assert_lost_within(&guard, TTL).await;
         server.process().resume().unwrap();
         client.acquire(request()).await.unwrap().release().await.unwrap();

@@ -21,7 +21,8 @@ async fn a_lock_granted_with_a_timeout_error_is_released() {
     let server = Postgres::start().unwrap();
     server.sql(GRANT_WITH_TIMEOUT).unwrap();
     let server = Db::Postgres(server);
-    let (one, two) = (server.client("strategy=advisory"), server.client("strategy=advisory"));
+    let one = server.client("strategy=advisory");
+    let two = server.client("strategy=advisory");
     let held = one.acquire(KEY).await.unwrap();
     let waiting = tokio::spawn(two.acquire(Request::new(KEY).timeout(WAIT_TIMEOUT)));
     let Db::Postgres(postgres) = &server else { unreachable!("constructed above") };

@@ -128,7 +128,7 @@ async fn a_holder_that_gets_no_responses_does_not_keep_its_key() {
             let (proxy, url) = server.start_proxy();
             let holder = connect(&url, &parameters);
             let guard = holder.acquire(request().ttl(TTL)).await.unwrap();
-            proxy.swallow(Toward::Client);
+            proxy.blackhole(Toward::Client);
             let start = Instant::now();
             let rival = server.client(&parameters);
             let next = rival.acquire(request().timeout(WAIT_TIMEOUT)).await.unwrap();

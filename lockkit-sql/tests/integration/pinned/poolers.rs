@@ -12,8 +12,8 @@ async fn every_strategy_except_advisory_works_behind_a_pooler() {
     let pooler = PgBouncer::start(&server, "").unwrap();
     for strategy in ["table", "version", "for-update"] {
         let strategy = format!("strategy={strategy}");
-        let (direct, client) =
-            (connect(&server.url(), &strategy), connect(&pooler.url(), &strategy));
+        let direct = connect(&server.url(), &strategy);
+        let client = connect(&pooler.url(), &strategy);
         let guard = client.acquire(request()).await.unwrap();
         assert!(direct.try_acquire(KEY).await.unwrap().is_none(), "{strategy}");
         // Long enough to cover a renewal.

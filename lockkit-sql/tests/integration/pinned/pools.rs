@@ -12,7 +12,8 @@ use crate::common::server::{Db, KEY, generous_request, grant};
 
 /// Polls `future` at most `times` times and returns whether it completed.
 async fn poll_times<F: Future>(future: F, times: usize) -> bool {
-    let (mut future, mut polled) = (pin!(future), 0);
+    let mut future = pin!(future);
+    let mut polled = 0;
     poll_fn(|cx| {
         if polled == times {
             return Poll::Ready(false);

@@ -44,7 +44,8 @@ async fn wait_and_take_over(url: &str, strategy: &str, (held, wanted): (Mode, Mo
 }
 
 async fn wait_in_every_mode(url: &str, strategy: &str) {
-    let (writer, reader) = (Mode::Exclusive, Mode::Shared);
+    let writer = Mode::Exclusive;
+    let reader = Mode::Shared;
     let permit = Mode::Permit { limit: NonZeroU32::MIN };
     let mut modes = vec![(writer, writer), (writer, reader), (reader, writer)];
     modes.extend((strategy == "for-update").then_some((permit, permit)));
@@ -55,7 +56,8 @@ async fn wait_in_every_mode(url: &str, strategy: &str) {
 async fn waiting_logs_no_errors() {
     let server = Postgres::start().unwrap();
     let pooler = PgBouncer::start(&server, "").unwrap();
-    let (direct, pooled) = (server.url(), pooler.url());
+    let direct = server.url();
+    let pooled = pooler.url();
     // The first statement fails, because the table is missing.
     grant(&connect(&direct, "strategy=advisory"), "setup").await.release().await.unwrap();
     let before = logged_errors(&server).len();

@@ -85,7 +85,8 @@ async fn a_token_is_discarded_if_another_client_held_the_key_after_its_commit() 
     let server = Postgres::start().unwrap();
     server.sql(PAUSE_LOCK_QUERY).unwrap();
     let pooler = pooler(&server, 5);
-    let (pooled, rival) = (client(&pooler.url()), client(&server.url()));
+    let pooled = client(&pooler.url());
+    let rival = client(&server.url());
     grant(&rival, KEY).await.release().await.unwrap();
     let mut pause = PgConnection::connect(&server.url()).await.unwrap();
     let arm = "SELECT pg_advisory_lock(1), setval('pause.calls', 1, false)";

@@ -156,7 +156,7 @@ async fn a_change_to_transaction_mode_does_not_admit_a_second_holder() {
     let request = contended_request(KEY).ttl(Duration::from_secs(120));
     let _guard = changed.holder.try_acquire(request).await.unwrap().expect("the key is free");
 
-    changed.proxy.drip(Toward::Client, Duration::from_micros(500));
+    changed.proxy.throttle(Toward::Client, Duration::from_micros(500));
     // The first call starts with a connection that has reserved another session.
     for _ in 0..2 {
         let second = changed.rival.try_acquire(contended_request(KEY)).await;

@@ -64,8 +64,8 @@ async fn new_keys_can_be_acquired_concurrently() {
 #[test]
 fn a_guard_dropped_in_a_busy_runtime_is_released_at_once() {
     for server in Db::start_both() {
-        let (holder, next) =
-            (server.client("strategy=for-update"), server.client("strategy=for-update"));
+        let holder = server.client("strategy=for-update");
+        let next = server.client("strategy=for-update");
         let busy = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let guard = busy.block_on(holder.acquire(request().ttl(Duration::from_secs(60)))).unwrap();
         let (ready_tx, ready_rx) = std::sync::mpsc::channel();

@@ -312,7 +312,8 @@ async fn keys_and_all_string_types_are_accepted() {
     let server = Postgres::start().unwrap();
     let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
     sqlx::query(POSTGRES_TABLE).execute(&pool).await.unwrap();
-    let (tx, key) = (&mut pool.begin().await.unwrap(), Key::new(KEY).unwrap());
+    let tx = &mut pool.begin().await.unwrap();
+    let key = Key::new(KEY).unwrap();
     check_fence(tx, &KEY, 1).await.unwrap();
     check_fence(tx, &String::from(KEY), 2).await.unwrap();
     check_fence(tx, String::from(KEY), 3).await.unwrap();

@@ -49,13 +49,15 @@ async fn expires_in(lock: &SqlLock, key: &str) -> Option<Duration> {
 
 #[tokio::test]
 async fn few_statements_renew_many_claims_of_every_mode() {
-    let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
+    let postgres = Postgres::start().unwrap();
+    let mariadb = MariaDb::start().unwrap();
     let pooler = PgBouncer::start(&postgres, "").unwrap();
     let all_modes = [Mode::Exclusive, Mode::Shared, Mode::Shared, permit(2), permit(2)];
     for url in [postgres.url(), pooler.url(), mariadb.url()] {
         for (strategy, modes) in [("table", &all_modes[..]), ("version", &all_modes[..1])] {
             let lock = client(&format!("{url}?strategy={strategy}"));
-            let (mut keys, mut claims) = (Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut claims = Vec::new();
             for (n, mode) in (0..4).flat_map(|n| modes.iter().map(move |mode| (n, *mode))) {
                 let key = format!("{n} {mode} é'\\\"{{key}}");
                 let mut claim = acquire(&lock, &key, mode, TTL).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{MariaDb, Postgres};
-use conformance_tests::stood_still;
+use conformance_tests::stall_time;
 use lockkit_core::{DistributedLock, LockExt, Request};
 
 use crate::common::server::*;
@@ -26,7 +26,8 @@ fn open(db: &Db, strategy: &str) -> lockkit_sql::SqlLock {
 async fn a_forward_step_frees_the_key_and_the_next_renewal_reports_the_loss() {
     for server in servers_with_adjustable_clocks() {
         for (n, (strategy, _)) in (1..).zip(LEASE_STRATEGIES) {
-            let (lock, other) = (open(&server, strategy), open(&server, strategy));
+            let lock = open(&server, strategy);
+            let other = open(&server, strategy);
             let held = hold(&lock, KEY).await;
             assert!(
                 other.try_acquire(generous_request(KEY)).await.unwrap().is_none(),
@@ -51,7 +52,8 @@ async fn a_forward_step_frees_the_key_and_the_next_renewal_reports_the_loss() {
 async fn a_backward_step_preserves_locks_and_fencing_token_order() {
     for server in servers_with_adjustable_clocks() {
         for (n, (strategy, _)) in (1..).zip(LEASE_STRATEGIES) {
-            let (lock, other) = (open(&server, strategy), open(&server, strategy));
+            let lock = open(&server, strategy);
+            let other = open(&server, strategy);
             let held = hold(&lock, KEY).await;
             server.clock().set(-n * HOUR).unwrap();
             // Outlasting the TTL proves that a renewal succeeded after the step.
@@ -74,7 +76,8 @@ async fn a_backward_step_preserves_locks_and_fencing_token_order() {
 async fn locks_survive_clock_drift() {
     for server in servers_with_adjustable_clocks() {
         let (strategy, _) = LEASE_STRATEGIES[0];
-        let (lock, other) = (open(&server, strategy), open(&server, strategy));
+        let lock = open(&server, strategy);
+        let other = open(&server, strategy);
         let held = hold(&lock, KEY).await;
         let mut waiting = tokio::spawn(other.acquire(Request::new(KEY).wait_forever()));
         for rate in [0.3, -0.3] {
@@ -92,7 +95,7 @@ async fn locks_survive_clock_drift() {
             .expect("the key should be free");
         let took = start.elapsed();
         assert!(
-            took < SHORT_TIMEOUT * 3 + stood_still(took),
+            took < SHORT_TIMEOUT * 3 + stall_time(took),
             "freed only by expiry, after {took:?}"
         );
         next.unwrap().unwrap().release().await.unwrap();

@@ -25,7 +25,8 @@ impl Accounts {
     fn postgres() -> Self {
         let server = Postgres::start().unwrap();
         let rules = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n";
-        std::fs::write(server.process().launch().lasting().join("pg_hba.conf"), rules).unwrap();
+        std::fs::write(server.process().launch().persistent_dir().join("pg_hba.conf"), rules)
+            .unwrap();
         // Once this setting is visible, the server has also reloaded the rules.
         server.reconfigure("work_mem", "5MB").unwrap();
         Self::with_user(Db::Postgres(server))
@@ -62,7 +63,8 @@ impl Accounts {
     /// `login` is the text before the `@`.
     fn url(&self, login: &str) -> String {
         let url = self.db.url();
-        let (scheme, rest) = (url.split_once(':').unwrap().0, url.split_once('@').unwrap().1);
+        let scheme = url.split_once(':').unwrap().0;
+        let rest = url.split_once('@').unwrap().1;
         format!("{scheme}://{login}@{rest}")
     }
 }
@@ -133,8 +135,9 @@ async fn a_failing_provider_is_named_in_the_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_current_options_of_a_pool_are_used() {
     for server in Accounts::both() {
-        let (url, settings, options) =
-            (server.url("app:one"), Settings::default(), SqlOptions::default());
+        let url = server.url("app:one");
+        let settings = Settings::default();
+        let options = SqlOptions::default();
         let (lock, rotate): (_, Box<dyn Fn() + Send>) = match server.db {
             Db::Postgres(_) => {
                 let pool = sqlx::PgPool::connect_lazy(&url).unwrap();

@@ -29,7 +29,7 @@ async fn assert_warns(url: &str, cause: &str) {
     let lock = open(url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains(cause), "no warning about {cause}: {warnings}");
-    let found = lock.servers().await.unwrap().remove(0).dangers;
+    let found = lock.servers().await.unwrap().remove(0).warnings;
     for warning in warnings.lines() {
         assert!(
             found.iter().any(|(_, text)| warning.starts_with(text)),
@@ -57,7 +57,8 @@ fn unprivileged(server: &Postgres) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_standbys_are_classified_without_privileges() {
     let primary = Postgres::start().unwrap();
-    let (url, pooler) = (unprivileged(&primary), PgBouncer::start(&primary, "").unwrap());
+    let url = unprivileged(&primary);
+    let pooler = PgBouncer::start(&primary, "").unwrap();
     let standby = primary.standby().unwrap();
     assert_risk(&url, "asynchronous").await;
     assert_risk(&pooler.url(), "asynchronous").await;
@@ -113,7 +114,7 @@ async fn a_failed_check_stops_only_clients_that_require_failover_safety() {
     let lock = open(&url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains("fsync") && !warnings.contains("replication"), "{warnings}");
-    let facts = format!("{:?}", lock.servers().await.unwrap()[0].facts);
+    let facts = format!("{:?}", lock.servers().await.unwrap()[0].details);
     assert!(facts.contains("cannot determine"), "{facts}");
     assert_refused(&url, "SELECT on `pg_stat_replication`").await;
 

@@ -13,10 +13,8 @@ use crate::common::server::*;
 async fn holders_and_waiters_survive_killed_connections() {
     for db in Db::start_both() {
         for (strategy, _) in LEASE_STRATEGIES {
-            let (a, b) = (
-                db.client(&format!("strategy={strategy}&ttl=3s")),
-                db.client(&format!("strategy={strategy}&ttl=3s")),
-            );
+            let a = db.client(&format!("strategy={strategy}&ttl=3s"));
+            let b = db.client(&format!("strategy={strategy}&ttl=3s"));
             let held = grant(&a, KEY).await;
             let waiting = tokio::spawn(b.acquire(generous_request(KEY)));
             eventually(SHORT_TIMEOUT * 5, "the waiter is queued", || b.core().waiting() == 1).await;
@@ -43,12 +41,12 @@ async fn a_server_pause_ends_the_lock_only_when_the_lease_expires() {
         for (strategy, _) in LEASE_STRATEGIES {
             let lock = db.client(&format!("strategy={strategy}&ttl=3s"));
             let held = hold(&lock, KEY).await;
-            db.process().stop().unwrap();
+            db.process().pause().unwrap();
             tokio::time::sleep(Duration::from_millis(1200)).await;
             db.process().resume().unwrap();
             tokio::time::sleep(Duration::from_secs(2)).await;
             assert!(held.is_held(), "{strategy}: {:?}", held.loss());
-            db.process().stop().unwrap();
+            db.process().pause().unwrap();
             assert_lost_within(&held, Duration::from_secs(3)).await;
             // An acquire still respects its timeout while the server is paused.
             let start = Instant::now();
@@ -118,7 +116,8 @@ async fn waits_and_releases_complete_after_a_restart() {
     for db in Db::start_durable() {
         for (strategy, _) in LEASE_STRATEGIES {
             let client = || db.client(&format!("strategy={strategy}&ttl=120s"));
-            let (holder, waiter) = (client(), client());
+            let holder = client();
+            let waiter = client();
             let held = hold(&holder, KEY).await;
             let fence = held.fence();
             let waiting = tokio::spawn(waiter.acquire(generous_request(KEY).wait_forever()));

@@ -41,7 +41,8 @@ async fn assert_increase(locks: &[SqlLock], last: &mut [u64; 4], after: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_survive_a_reset_of_the_tables() {
     for db in Db::start_both() {
-        let (locks, mut last) = (clients(&db.url(), ""), [0; 4]);
+        let locks = clients(&db.url(), "");
+        let mut last = [0; 4];
         for step in [
             "SELECT 1",
             "CREATE TABLE {t}_backup AS SELECT * FROM {t}",
@@ -161,7 +162,8 @@ async fn a_sequence_that_cannot_be_advanced_works_with_a_warning() {
         server.sql(step).unwrap();
         for strategy in ["table", "for-update", "advisory"] {
             let url = format!("{url}?strategy={strategy}&migrate=false&op_timeout=10s");
-            let (pinged, used) = (client(&url), client(&url));
+            let pinged = client(&url);
+            let used = client(&url);
             pinged.ping().await.unwrap();
             assert!(token(&used, KEY).await < token(&used, KEY).await);
             assert_eq!([warns(&pinged), warns(&used)], [expected; 2], "{strategy}: {step}");
@@ -172,7 +174,8 @@ async fn a_sequence_that_cannot_be_advanced_works_with_a_warning() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_survive_clock_steps() {
     let server = Postgres::builder().own_clock().start().unwrap();
-    let (locks, mut last) = (clients(&server.url(), ""), [0; 4]);
+    let locks = clients(&server.url(), "");
+    let mut last = [0; 4];
     for seconds in [0, -3600, 3600, 0] {
         server.clock().unwrap().set(seconds).unwrap();
         assert_increase(&locks, &mut last, "a clock step").await;

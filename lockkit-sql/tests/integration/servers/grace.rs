@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use conformance_tests::servers::{Cut, Data, Framing, MariaDb, PgBouncer, Postgres, Proxy};
-use lockkit_core::internal::{Check, Status};
+use conformance_tests::servers::{Data, Disconnect, Framing, MariaDb, PgBouncer, Postgres, Proxy};
+use lockkit_core::support::{Check, Status};
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Request};
 use lockkit_sql::SqlLock;
 
@@ -97,7 +97,7 @@ impl Pair {
     fn switch(&self) {
         self.primary.process().kill().unwrap();
         self.address.set_server(self.replica.address());
-        self.address.cut(Cut::Reset);
+        self.address.disconnect(Disconnect::Reset);
     }
 }
 
@@ -245,7 +245,7 @@ async fn a_pooler_does_not_hide_a_failover() {
     // A connection that has been idle would get a check of its own.
     assert!(grace_error(&rival).await.is_none());
     pair.address.set_server(pair.replica.address());
-    pair.address.cut(Cut::Reset);
+    pair.address.disconnect(Disconnect::Reset);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(grace_error(&rival).await.is_some(), "the pooler hid the failover");
     assert_gone(&guard).await;
@@ -312,7 +312,7 @@ async fn a_balancer_in_front_of_galera_is_no_change() {
     let lock = client(&url);
     for turn in 0..4 {
         balancer.set_server(nodes[turn % 2].address());
-        balancer.cut(Cut::Reset);
+        balancer.disconnect(Disconnect::Reset);
         for lock in [&lock, &client(&url)] {
             assert!(grace_error(lock).await.is_none(), "turn {turn}");
         }

@@ -38,8 +38,8 @@ pub(super) async fn assert_uses(lock: &SqlLock, db: &Db, params: &str) {
 async fn an_unresponsive_first_host_does_not_prevent_startup() {
     for db in Db::start_both() {
         let (silent, _) = db.start_proxy();
-        silent.swallow(Toward::Server);
-        silent.swallow(Toward::Client);
+        silent.blackhole(Toward::Server);
+        silent.blackhole(Toward::Client);
         for strategy in STRATEGIES {
             let params = format!("strategy={strategy}");
             // Creating the table can be slow.
@@ -60,7 +60,7 @@ async fn a_slow_primary_has_the_whole_connect_timeout() {
     let (slow, _) = db.start_proxy();
     slow.delay_handshakes(Duration::from_secs(2));
     let (silent, _) = db.start_proxy();
-    silent.swallow(Toward::Server);
+    silent.blackhole(Toward::Server);
     let hosts = [standby.address(), slow.address(), silent.address()];
     let lock = client_of(&db, &hosts, "connect_timeout=5s&op_timeout=10s");
     lock.ping().await.unwrap();
@@ -96,7 +96,7 @@ async fn a_failed_host_is_tried_again_while_another_is_unresponsive() {
     let db = Db::Postgres(Postgres::start().unwrap());
     let [(late, _), (silent, _)] = [(); 2].map(|()| db.start_proxy());
     late.refuse();
-    silent.swallow(Toward::Server);
+    silent.blackhole(Toward::Server);
     let lock = client_of(&db, &[late.address(), silent.address()], "connect_timeout=60s");
     let recover = async {
         eventually(WAIT_TIMEOUT, "the second host is tried", || silent.total() > 0).await;

@@ -22,7 +22,7 @@ fn failover_safe(lock: SqlLock) -> SqlLock {
 
 /// The warnings that `lockkit doctor` prints for the servers.
 async fn diagnosis(lock: &SqlLock) -> String {
-    format!("{:?}", lock.servers().await.unwrap()[0].dangers)
+    format!("{:?}", lock.servers().await.unwrap()[0].warnings)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,7 +65,8 @@ async fn an_ordinary_user_follows_a_failover_but_not_to_an_unrelated_host() {
     unrelated.reconfigure("default_transaction_read_only", "on").unwrap();
     let hosts = [&primary, &standby, &unrelated].map(|server| server.address().to_string());
     let url = format!("postgres://app@{}/postgres?{PARAMS}&{NO_GRACE_PERIOD}", hosts.join(","));
-    let (lenient, strict) = (client(&url), failover_safe(client(&url)));
+    let lenient = client(&url);
+    let strict = failover_safe(client(&url));
     for lock in [&lenient, &strict] {
         grant(lock, KEY).await.release().await.unwrap();
     }

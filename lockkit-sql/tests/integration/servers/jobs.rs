@@ -43,7 +43,8 @@ async fn first_jobs_start_together_on_an_empty_database() {
 async fn a_success_survives_a_crash_of_the_server_with_advisory_locks() {
     let db = Db::Postgres(Postgres::start().unwrap());
     let params = "strategy=advisory&durability=relaxed&op_timeout=5s";
-    let (lock, key) = (db.client(params), Key::new(KEY).unwrap());
+    let lock = db.client(params);
+    let key = Key::new(KEY).unwrap();
     assert_eq!(run(&lock, KEY).await.unwrap(), JobOutcome::Ran(()));
     let last_success = lock.last_success(&key).await.unwrap().unwrap();
     db.process().restart(Data::Kept).unwrap();

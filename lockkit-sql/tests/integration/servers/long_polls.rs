@@ -90,7 +90,8 @@ async fn the_long_poll_reconnects_and_ends_with_the_last_waiter() {
     let lock = db.client("");
     let _holders =
         (acquire(&lock, "a", Mode::Exclusive).await, acquire(&lock, "b", permit(1)).await);
-    let (mut a, b) = (wait(&lock, "a", Mode::Exclusive).await, wait(&lock, "b", permit(1)).await);
+    let mut a = wait(&lock, "a", Mode::Exclusive).await;
+    let b = wait(&lock, "b", permit(1)).await;
     eventually(LIMIT, "the long poll starts", || long_polls(&db) == 1).await;
     db.kill_all_connections();
     db.sql("UPDATE lockkit_claims SET ends = 0 WHERE name = 'a'");
@@ -103,7 +104,8 @@ async fn the_long_poll_reconnects_and_ends_with_the_last_waiter() {
 /// The row never has the expected state on the old server, so every request returns at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_long_poll_leaves_a_server_that_the_waiters_have_left() {
-    let (old, new) = (MariaDb::start().unwrap(), MariaDb::start().unwrap());
+    let old = MariaDb::start().unwrap();
+    let new = MariaDb::start().unwrap();
     let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     let lock = client(&format!("mysql://root@{}/test?{NO_GRACE_PERIOD}", proxy.address()));
     let _old_holder = acquire(&client(&old.url()), "old", Mode::Exclusive).await;

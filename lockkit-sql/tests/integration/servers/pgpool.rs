@@ -37,8 +37,8 @@ impl Pgpool {
                 primary.port(),
                 standby.port()
             );
-            let (settings_file, users_file) =
-                (format!("{directory}/settings"), format!("{directory}/users"));
+            let settings_file = format!("{directory}/settings");
+            let users_file = format!("{directory}/users");
             let launch = launch.file("settings", settings).file("users", "");
             let launch = launch.args(["-n", "-f", &settings_file, "-F", &users_file]);
             let ready = move || Ok(TcpStream::connect(("127.0.0.1", port)).map(drop)?);

@@ -23,7 +23,7 @@ async fn diagnosis(url: &str) -> String {
         assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
         return error.to_string();
     }
-    let warnings = lock.servers().await.unwrap().remove(0).dangers;
+    let warnings = lock.servers().await.unwrap().remove(0).warnings;
     warnings.into_iter().filter(|(topic, _)| *topic == "privileges").map(|(_, text)| text).collect()
 }
 
@@ -123,7 +123,8 @@ async fn permanent_errors_of_a_pooler_are_not_unavailable() {
 async fn a_poolers_error_is_reported_when_it_follows_the_servers() {
     let server = Postgres::start().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (port, address) = (listener.local_addr().unwrap().port(), server.address());
+    let port = listener.local_addr().unwrap().port();
+    let address = server.address();
     tokio::spawn(async move {
         while let Ok((pooler, _)) = listener.accept().await {
             tokio::spawn(relay_with_pause_after_errors(pooler, address));
@@ -149,7 +150,8 @@ async fn relay_with_pause_after_errors(peer: TcpStream, server: SocketAddr) -> i
     let (mut responses, mut to_server) = TcpStream::connect(server).await?.into_split();
     tokio::spawn(async move { io::copy(&mut requests, &mut to_server).await });
     loop {
-        let (kind, length) = (responses.read_u8().await?, responses.read_u32().await?);
+        let kind = responses.read_u8().await?;
+        let length = responses.read_u32().await?;
         let mut message = [&[kind][..], &length.to_be_bytes()].concat();
         (&mut responses).take(u64::from(length) - 4).read_to_end(&mut message).await?;
         to_peer.write_all(&message).await?;

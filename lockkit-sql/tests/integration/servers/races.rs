@@ -24,7 +24,8 @@ const PAUSE_FIRST_UPSERT: &str = "CREATE SEQUENCE calls; \
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upsert_overtaken_before_its_row_lock_gets_a_higher_token() {
     let db = Db::Postgres(Postgres::start().unwrap());
-    let (client, rival) = (db.client(""), db.client(""));
+    let client = db.client("");
+    let rival = db.client("");
     let request = |mode: Mode| contended_request(KEY).mode(mode);
     // Creates the table and the key's row.
     client.acquire(request(Mode::Exclusive)).await.unwrap().release().await.unwrap();
@@ -44,7 +45,8 @@ async fn an_upsert_overtaken_before_its_row_lock_gets_a_higher_token() {
         first.release().await.unwrap();
         sqlx::query("SELECT pg_advisory_unlock(1)").execute(&mut pause).await.unwrap();
         let second = delayed.await.unwrap().unwrap();
-        let (earlier, later) = (first.fence().unwrap(), second.fence().unwrap());
+        let earlier = first.fence().unwrap();
+        let later = second.fence().unwrap();
         assert!(later > earlier, "fencing token out of order: {later} ({mode}) after {earlier}");
         second.release().await.unwrap();
     }

@@ -101,7 +101,7 @@ async fn two_primaries_are_refused_until_one_is_read_only() {
 async fn an_unresponsive_host_neither_refuses_a_client_nor_hides_a_second_primary() {
     let [first, second] = [(); 2].map(|()| Db::Postgres(Postgres::start().unwrap()));
     let (silent, _) = second.start_proxy();
-    silent.swallow(Toward::Server);
+    silent.blackhole(Toward::Server);
     let params = "op_timeout=60s&connect_timeout=60s";
 
     let lock = client_of(&first, &[first.address(), silent.address()], params);

@@ -105,7 +105,7 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
         let lock = open(strategy);
         let guard = grant(&lock, KEY).await;
         guard.extend().await.unwrap();
-        let warnings = format!("{:?}", lock.servers().await.unwrap()[0].dangers);
+        let warnings = format!("{:?}", lock.servers().await.unwrap()[0].warnings);
         assert!(!warnings.contains("accept writes"), "the nodes are one store: {warnings}");
         holders.push((strategy, guard));
     }
@@ -116,7 +116,7 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
             .unwrap();
         let servers = open("table").servers().await.unwrap();
         let found =
-            servers.iter().map(|server| format!("{:?}", server.dangers).contains("pc.ignore_sb"));
+            servers.iter().map(|server| format!("{:?}", server.warnings).contains("pc.ignore_sb"));
         assert_eq!(found.collect::<Vec<_>>(), [false, false, is_ignored]);
     }
 

@@ -16,7 +16,8 @@ use crate::common::{OP_TIMEOUT, claim, try_once};
 /// unprepared `SELECT` statements to the second one, and ignores routing hints. Returns its URL.
 async fn splitting_proxy(db: &Db, splits: Arc<AtomicBool>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, server) = (listener.local_addr().unwrap(), db.address());
+    let address = listener.local_addr().unwrap();
+    let server = db.address();
     let is_mysql = matches!(db, Db::MariaDb(_));
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {

@@ -81,7 +81,8 @@ async fn malformed_rows_cause_no_panic_or_second_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn granting_a_writer_clears_its_intent_marker() {
     for db in Db::start_both() {
-        let (reader, writer) = (db.client(""), db.client(""));
+        let reader = db.client("");
+        let writer = db.client("");
         let read_guard = reader.shared(KEY).await.unwrap();
         let intent_marker = || db.sql("SELECT closed > 0 FROM lockkit_claims");
         let unset = intent_marker();
@@ -106,7 +107,8 @@ async fn all_modes_keep_their_limits_under_contention() {
         let mut tasks = tokio::task::JoinSet::new();
         for client in 0..12 {
             let lock = db.client("pool=2&poll_min=1ms&poll_max=20ms");
-            let (holder_weight, permits) = (Arc::clone(&holder_weight), Arc::clone(&permits));
+            let holder_weight = Arc::clone(&holder_weight);
+            let permits = Arc::clone(&permits);
             tasks.spawn(async move {
                 for round in 0..25 {
                     let three = NonZeroU32::new(3).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::do_not_nest;
+use conformance_tests::assert_not_reentrant;
 use conformance_tests::servers::{MariaDb, Postgres};
 use lockkit_core::{LockExt, Request, Settings};
 use lockkit_sql::{SqlLock, SqlOptions, Strategy};
@@ -120,7 +120,8 @@ async fn locks_survive_an_exhausted_application_pool() {
                     let pool = pool.connect(&server.url()).await.unwrap();
                     std::mem::forget(pool.acquire().await.unwrap());
                     [(); 2].map(|()| {
-                        let (settings, options) = (settings.clone(), options.clone());
+                        let settings = settings.clone();
+                        let options = options.clone();
                         SqlLock::from_postgres_pool(&pool, settings, options).unwrap()
                     })
                 }
@@ -129,12 +130,13 @@ async fn locks_survive_an_exhausted_application_pool() {
                     let pool = pool.connect(&server.url()).await.unwrap();
                     std::mem::forget(pool.acquire().await.unwrap());
                     [(); 2].map(|()| {
-                        let (settings, options) = (settings.clone(), options.clone());
+                        let settings = settings.clone();
+                        let options = options.clone();
                         SqlLock::from_mysql_pool(&pool, settings, options).unwrap()
                     })
                 }
             };
-            do_not_nest([&lock, &twin], KEY).await;
+            assert_not_reentrant([&lock, &twin], KEY).await;
             let held = hold(&lock, KEY).await;
             tokio::time::sleep(Duration::from_millis(3500)).await;
             assert!(held.is_held(), "{:?}", held.loss());

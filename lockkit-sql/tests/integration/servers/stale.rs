@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, MariaDb, Postgres, Rule, Stale, Toward};
+use conformance_tests::servers::{Action, Disconnect, MariaDb, Postgres, Rule, Stale, Toward};
 use futures_util::future::join_all;
 use lockkit_core::{Attempt, DistributedLock, Error, Guard, LockExt, Mode, Request, Stage};
 
@@ -25,7 +25,7 @@ async fn a_try_whose_response_is_lost_acquires_the_key() {
             let (proxy, url) = db.start_proxy();
             let lock = client(&format!("{url}?strategy={strategy}"));
             warm_up(&lock, request(KEY)).await;
-            let lose_response = Action::CutAtAnswer(Cut::Reset);
+            let lose_response = Action::CutAtAnswer(Disconnect::Reset);
             let hits = proxy.rule(Rule::requests("").act(lose_response).times(1));
             let guard = lock.try_acquire(request(KEY)).await.expect(strategy).expect(strategy);
             assert_eq!(hits.count(), 1);

@@ -103,10 +103,12 @@ async fn libpq_root_certificates_are_used() {
 async fn a_ca_is_enforced_or_causes_a_warning() {
     let postgres = Postgres::builder().tls().start().unwrap();
     let mysql = MariaDb::builder().tls().start().unwrap();
-    let (first, second) = (postgres.certificates().unwrap(), mysql.certificates().unwrap());
+    let first = postgres.certificates().unwrap();
+    let second = mysql.certificates().unwrap();
     for (url, own, other) in [(postgres.url(), first, second), (mysql.url(), second, first)] {
         let url = authenticated(&url, own);
-        let (right, wrong) = (text(&own.authority()), text(&other.authority()));
+        let right = text(&own.authority());
+        let wrong = text(&other.authority());
         let with = |mode: &str, ca: &str| format!("{url}&sslmode={mode}&tls_ca={ca}");
         let error = client(&with("require", &wrong)).ping().await.expect_err("the CA is ignored");
         assert!(error.to_string().contains(REJECTED), "{error}");
@@ -136,10 +138,12 @@ async fn a_ca_is_enforced_or_causes_a_warning() {
 async fn the_spellings_of_drivers_verify_the_server() {
     let postgres = Postgres::builder().tls().start().unwrap();
     let mysql = MariaDb::builder().tls().start().unwrap();
-    let (first, second) = (postgres.certificates().unwrap(), mysql.certificates().unwrap());
+    let first = postgres.certificates().unwrap();
+    let second = mysql.certificates().unwrap();
     for (url, own, other) in [(postgres.url(), first, second), (mysql.url(), second, first)] {
         let url = authenticated(&url, own);
-        let (right, wrong) = (text(&own.authority()), text(&other.authority()));
+        let right = text(&own.authority());
+        let wrong = text(&other.authority());
         for query in ["sslmode=verify-full&sslrootcert", "ssl-mode=VERIFY_CA&ssl-ca", "ssl-ca"] {
             assert_outcome(&format!("{url}&{query}={right}"), &[], CONNECTED).await;
             assert_outcome(&format!("{url}&{query}={wrong}"), &[], REJECTED).await;

@@ -32,7 +32,8 @@ async fn assert_share_locks(plain: &str, urls: &[String]) {
 async fn postgres_urls_select_the_same_locks() {
     let server = Postgres::start().unwrap();
     server.sql("CREATE DATABASE app").unwrap();
-    let (address, port) = (server.address(), server.port());
+    let address = server.address();
+    let port = server.port();
     let directory = server.process().launch().data().display().to_string();
     let encoded = directory.replace('/', "%2F");
     let plain = format!("postgres://postgres@{address}/app");
@@ -105,7 +106,7 @@ async fn options_reach_the_session_but_do_not_override_lockkit() {
 async fn libpq_variables_supply_what_the_url_omits() {
     let server = Postgres::start().unwrap();
     let rules = "local all all trust\nhost app app 127.0.0.1/32 scram-sha-256\n";
-    std::fs::write(server.process().launch().lasting().join("pg_hba.conf"), rules).unwrap();
+    std::fs::write(server.process().launch().persistent_dir().join("pg_hba.conf"), rules).unwrap();
     // Once this setting is visible, the server has also reloaded the rules.
     server.reconfigure("work_mem", "5MB").unwrap();
     server.sql("CREATE USER app SUPERUSER PASSWORD 'secret'").unwrap();

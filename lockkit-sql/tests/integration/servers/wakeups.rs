@@ -89,7 +89,8 @@ async fn handoff_cost_does_not_grow_with_the_number_of_waiters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_listener_ends_with_its_client() {
     let server = Postgres::start().unwrap();
-    let (a, b) = (client(&server.url()), client(&server.url()));
+    let a = client(&server.url());
+    let b = client(&server.url());
     let held = grant(&a, KEY).await;
     let waiting = tokio::spawn(b.acquire(generous_request(KEY)));
     wait_for_subscription(&server).await;

@@ -63,7 +63,8 @@ async fn a_holder_of_the_whole_pool_notices_a_new_table() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_first_raises_keep_the_highest_value() {
     for db in Db::start_both() {
-        let (clients, name) = ([(); 6].map(|()| db.client("op_timeout=10s")), name());
+        let clients = [(); 6].map(|()| db.client("op_timeout=10s"));
+        let name = name();
         let raises = clients.iter().zip(1..).map(|(lock, n)| lock.raise_watermark(&name, n));
         try_join_all(raises).await.unwrap();
         assert_eq!(clients[0].watermark(&name).await.unwrap(), 6);
@@ -230,7 +231,7 @@ async fn the_table_belongs_to_the_owner_of_the_lock_table() {
         let remedy = format!(r#"ALTER TABLE public.{user}_watermarks OWNER TO "The App""#);
         let warnings = creator.core().warnings().join("\n");
         assert_eq!(warnings.contains(&remedy), user == expected, "{user}: {warnings}");
-        let details = format!("{:?}", creator.servers().await.unwrap()[0].facts);
+        let details = format!("{:?}", creator.servers().await.unwrap()[0].details);
         assert_eq!(details.contains("OWNER TO"), user == expected, "{user}: {details}");
         for login in ["member", "noinherit", "outsider"] {
             connect(login).raise_watermark(&name(), 2).await.unwrap();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
+use conformance_tests::servers::{Disconnect, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
 use lockkit_core::{Attempt, BootInstant, Contender, Renewal, Stage};
 use lockkit_zk::ZkLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -52,11 +52,13 @@ async fn a_deposed_leader_neither_renews_nor_grants() {
     let attempt = waiter.attempt(Stage::Wait, Duration::from_millis(500)).await;
     let granted = matches!(attempt, Ok(Attempt::Granted { .. }));
     assert!(!renewed && !granted, "two holders: renewed={renewed}, granted={granted}");
-    assert!(ensemble.members()[leader].word("srvr").unwrap().contains("Mode: leader"));
+    assert!(
+        ensemble.members()[leader].four_letter_command("srvr").unwrap().contains("Mode: leader")
+    );
 }
 
 fn last_zxid(server: &Zookeeper) -> u64 {
-    let status = server.word("srvr").unwrap();
+    let status = server.four_letter_command("srvr").unwrap();
     let zxid = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
     u64::from_str_radix(zxid, 16).unwrap()
 }
@@ -130,7 +132,7 @@ async fn a_new_session_id_invalidates_the_nodes_of_the_old_session() {
     let mut waiter = next_in_queue(&lock, "replaced-awaited").await;
     let old_nodes = queue(server(), "replaced-awaited");
 
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     let renewed = matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_));
     let attempt = waiter.attempt(Stage::Wait, TIMEOUT).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
@@ -147,7 +149,7 @@ async fn a_batch_does_not_renew_the_nodes_of_an_old_session() {
     let proxy = Proxy::start_framed(session_replacing_relay().await, Framing::Raw).unwrap();
     let lock = client(&[proxy.address()], "ttl=10s&connect_timeout=5s");
     let mut holders = holding_many(&lock, "replaced-batch", 2).await;
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     // Completes after the reconnect, so that the batch is not lost with the old connection.
     holders.push(holding(&lock, "replaced-batch-new").await);
     assert_eq!(renew_all(&mut holders).await, [false, false, true]);

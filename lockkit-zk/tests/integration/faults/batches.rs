@@ -47,8 +47,8 @@ async fn version_3_5_relay(rejected: Arc<AtomicUsize>) -> SocketAddr {
             let rejected = Arc::clone(&rejected);
             tokio::spawn(async move {
                 let mut server = TcpStream::connect(upstream).await?;
-                let ((mut requests, mut to_client), (mut responses, mut to_server)) =
-                    (client.split(), server.split());
+                let (mut requests, mut to_client) = client.split();
+                let (mut responses, mut to_server) = server.split();
                 let rewrite = async {
                     let mut is_handshake = true;
                     loop {

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Stale, Toward, Zookeeper};
+use conformance_tests::servers::{
+    Action, Disconnect, Framing, Proxy, Rule, Stale, Toward, Zookeeper,
+};
 use lockkit_core::{Attempt, DistributedLock, LockExt, Released, Renewal, Request, Stage};
 use tokio::runtime::Builder;
 
@@ -24,14 +26,14 @@ async fn an_unusable_first_server_does_not_prevent_start_up() {
     let address = server().address();
     client(&[address], LONG_TIMEOUTS).ping().await.unwrap();
     let unresponsive = Proxy::start_framed(address, Framing::Raw).unwrap();
-    unresponsive.swallow(Toward::Both);
+    unresponsive.blackhole(Toward::Both);
     for params in ["op_timeout=5s", "connect_timeout=2s"] {
         assert_starts_despite(&unresponsive, address, params).await;
     }
 
     // A server that is read-only or has no leader closes the connection during the handshake.
     let closing = Proxy::start_framed(address, Framing::Raw).unwrap();
-    closing.rule(Rule::requests("\0").act(Action::CutAtAnswer(Cut::Finish)));
+    closing.rule(Rule::requests("\0").act(Action::CutAtAnswer(Disconnect::Finish)));
     assert_starts_despite(&closing, address, "").await;
 }
 
@@ -47,7 +49,7 @@ async fn a_repeated_try_finds_its_own_node() {
         wait_for_queue_len(server(), key, 1).await;
         let first = queue(server(), key);
         if disconnects {
-            proxy.cut(Cut::Reset);
+            proxy.disconnect(Disconnect::Reset);
         }
         proxy.pass(Toward::Client);
         let attempt = claim.attempt(Stage::Try, TIMEOUT).await.unwrap();

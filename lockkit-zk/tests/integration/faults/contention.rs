@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
+use conformance_tests::servers::{Disconnect, Framing, Proxy, Zookeeper};
 use conformance_tests::{is_on_time, passed_in_own_process};
 use lockkit_core::{LockExt, Request};
 use tokio::task::JoinSet;
@@ -33,7 +33,8 @@ async fn a_release_wakes_only_one_of_200_waiters() {
     server.wait_until_watches(WAITERS, TIMEOUT).unwrap();
     wait_until_idle(&server).await;
     for remaining in (WAITERS - 5..WAITERS).rev() {
-        let (packets, start) = (server.packets().unwrap(), Instant::now());
+        let packets = server.packets().unwrap();
+        let start = Instant::now();
         guard.release().await.unwrap();
         let next = within(TIMEOUT, "the next waiter acquires", waiters.join_next()).await;
         guard = next.unwrap().unwrap().unwrap();
@@ -127,7 +128,8 @@ async fn timed_out_waiters_do_not_block_the_queue() {
     let deadline = Instant::now() + Duration::from_secs(40);
     let mut tasks = JoinSet::new();
     for n in 0..TASKS {
-        let (lock, grants) = (clients[n % 4].clone(), Arc::clone(&grants));
+        let lock = clients[n % 4].clone();
+        let grants = Arc::clone(&grants);
         // Some waiters are patient. With equal timeouts, the head of a FIFO queue always has the
         // least time left, and on a slow machine it times out before it can complete its grant.
         // The others stop after 20 tries, or they would create nodes faster than a slow machine
@@ -182,7 +184,7 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     })
     .await;
     assert!(watches() < WAITERS - 100, "{}", watches());
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     within(TIMEOUT, "the release completes", guard.release()).await.unwrap();
     let next = within(TIMEOUT, "the next waiter acquires", waiters.join_next()).await;
     next.unwrap().unwrap().unwrap().release().await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Toward};
+use conformance_tests::servers::{Action, Disconnect, Framing, Proxy, Rule, Toward};
 use lockkit_core::{
     Attempt, BootInstant, Claim, DistributedLock, Key, LockExt, LossReason, Mode, Released,
     Renewal, Request, Stage,
@@ -25,7 +25,8 @@ async fn a_claim_recovers_its_node_after_a_lost_create_response() {
     must_acquire(&lock, "net-warm").await.release().await.unwrap();
     for (key, wait) in [("net-free", false), ("net-busy", true)] {
         let held = if wait { Some(must_acquire(&other, key).await) } else { None };
-        let create = Rule::requests(format!("/{key}/_c_")).act(Action::CutAtAnswer(Cut::Finish));
+        let create =
+            Rule::requests(format!("/{key}/_c_")).act(Action::CutAtAnswer(Disconnect::Finish));
         let cut = proxy.rule(create.times(1));
         let acquire = tokio::spawn(lock.acquire(waiting_request(key)));
         tokio::task::block_in_place(|| cut.wait(1, TIMEOUT)).unwrap();
@@ -59,7 +60,7 @@ async fn abandoned_nodes_are_deleted_after_a_reconnect() {
     let abandoned = lock.acquire(Request::new("net-left").timeout(Duration::from_millis(300)));
     abandoned.await.unwrap_err();
     waiting.await.unwrap().unwrap_err();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Client);
     wait_for_queue_len(server(), "net-left", 0).await;
     wait_for_queue_len(server(), "net-held", 1).await;
@@ -78,8 +79,8 @@ async fn reconnects_preserve_locks_and_queue_order() {
         wait_for_queue_len(server(), "net-short", n).await;
     }
     let nodes = queue(server(), "net-short");
-    for cut in [Cut::Finish, Cut::Reset].repeat(5) {
-        proxy.cut(cut);
+    for cut in [Disconnect::Finish, Disconnect::Reset].repeat(5) {
+        proxy.disconnect(cut);
         tokio::time::sleep(Duration::from_millis(700)).await;
         assert!(guard.is_held(), "{:?}", guard.loss());
     }
@@ -98,8 +99,8 @@ async fn a_partitioned_holder_detects_the_loss_before_a_rival_acquires() {
     let other = client(&[server().address()], LONG_TIMEOUTS);
     let guard = must_acquire(&lock, "net-off").await;
     let deadline = guard.deadline().unwrap();
-    proxy.swallow(Toward::Server);
-    proxy.swallow(Toward::Client);
+    proxy.blackhole(Toward::Server);
+    proxy.blackhole(Toward::Client);
     let reported = guard.lost();
     let reported = tokio::spawn(async move { (reported.await, BootInstant::now()) });
     let rival = must_acquire(&other, "net-off").await;
@@ -151,7 +152,8 @@ async fn a_node_of_another_session_is_never_adopted() {
         let foreign = format!("/net-dead/_c_{uuid}-lock-0000000000");
         assert!(server().create(&foreign, "").unwrap());
         if cut {
-            let create = Rule::requests("/net-dead/_c_").act(Action::CutAtAnswer(Cut::Finish));
+            let create =
+                Rule::requests("/net-dead/_c_").act(Action::CutAtAnswer(Disconnect::Finish));
             proxy.rule(create.times(1));
         }
         let mut contender = lock.contend(claim);
@@ -171,7 +173,8 @@ async fn a_node_of_another_session_is_never_adopted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_deletes_the_node_of_a_delayed_request() {
     let (proxy, lock) = through_proxy("ttl=9s");
-    let cut = proxy.rule(Rule::requests("/net-late/_c_").act(Action::Cut(Cut::Finish)).times(1));
+    let cut =
+        proxy.rule(Rule::requests("/net-late/_c_").act(Action::Cut(Disconnect::Finish)).times(1));
     let guard = must_acquire(&lock, "net-late").await;
     assert_eq!(cut.count(), 1);
     let node = queue(server(), "net-late").remove(0);

@@ -43,10 +43,10 @@ async fn a_partitioned_follower_cannot_renew_a_lease(
     let follower = (ensemble.leader().unwrap() + 1) % addresses.len();
     let others: Vec<_> =
         addresses.iter().copied().filter(|address| *address != addresses[follower]).collect();
-    let (lock, other) =
-        (client(&addresses[follower..=follower], "ttl=3s"), client(&others, LONG_TIMEOUTS));
+    let lock = client(&addresses[follower..=follower], "ttl=3s");
+    let other = client(&others, LONG_TIMEOUTS);
     let guard = must_acquire(&lock, "partitioned").await;
-    ensemble.cut_off(follower);
+    ensemble.partition(follower);
     let reported = guard.lost();
     let reported = tokio::spawn(async move { (reported.await, BootInstant::now()) });
     let rival = must_acquire(&other, "partitioned").await;
@@ -67,7 +67,7 @@ async fn clients_fail_over_from_a_paused_server(
 ) {
     let follower = (ensemble.leader().unwrap() + 1) % addresses.len();
     let paused = ensemble.members()[follower].process();
-    paused.stop().unwrap();
+    paused.pause().unwrap();
     for n in 0..9 {
         // The default timeouts must leave enough time to fail over.
         let client = client(addresses, "");
@@ -89,8 +89,8 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     addresses: &[SocketAddr],
 ) {
     let follower = (ensemble.leader().unwrap() + 1) % addresses.len();
-    let (paused, next) =
-        (ensemble.members()[follower].process(), addresses[(follower + 1) % addresses.len()]);
+    let paused = ensemble.members()[follower].process();
+    let next = addresses[(follower + 1) % addresses.len()];
     let proxy = Proxy::start_framed(addresses[follower], Framing::Raw).unwrap();
     // The short timeout ends the pause before the leader drops the follower after `syncLimit`.
     let lock = client(&[proxy.address()], "ttl=9s&op_timeout=300ms");
@@ -100,7 +100,7 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     for key in &keys {
         release_eventually(must_acquire(&lock, key.as_str()).await).await;
     }
-    paused.stop().unwrap();
+    paused.pause().unwrap();
     let retried: Vec<_> =
         retried.iter().map(|key| tokio::spawn(lock.acquire(waiting_request(key)))).collect();
     let attempts: Vec<_> =
@@ -151,7 +151,8 @@ async fn no_lock_is_granted_without_a_quorum(
     ensemble: &ZookeeperEnsemble,
     addresses: &[SocketAddr],
 ) {
-    let (lock, other) = (client(addresses, "ttl=3s"), client(addresses, "ttl=9s&op_timeout=5s"));
+    let lock = client(addresses, "ttl=3s");
+    let other = client(addresses, "ttl=9s&op_timeout=5s");
     let guard = must_acquire(&lock, "all").await;
     let waiting = tokio::spawn(other.acquire(Request::new("all").wait_forever()));
     wait_for_queue_len(&ensemble.members()[0], "all", 2).await;

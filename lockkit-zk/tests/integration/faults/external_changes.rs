@@ -50,7 +50,8 @@ async fn unrelated_data_and_children_of_a_lock_node_are_ignored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_below_an_ephemeral_node_is_refused() {
-    let (lock, key) = (client(&[server().address()], ""), "manual-ephemeral");
+    let lock = client(&[server().address()], "");
+    let key = "manual-ephemeral";
     let guard = must_acquire(&lock, key).await;
     let node = queue(server(), key).remove(0);
     let nested = open(&format!("zk://{}{node}?prefix=", server().address()));
@@ -72,7 +73,8 @@ async fn a_deleted_lock_node_is_recreated() {
             assert!(server().delete(node).unwrap(), "{node}");
         }
     }
-    let (node, tries) = ("/manual/deep/x/y:a", 100);
+    let node = "/manual/deep/x/y:a";
+    let tries = 100;
     let racing = tokio::task::spawn_blocking(move || {
         // The delete succeeds only while the lock node is empty.
         (0..tries).filter(|_| server().delete(node).unwrap_or_default()).count()

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Framing, Proxy, Stale, Toward};
-use lockkit_core::internal::{Check, Finding};
+use lockkit_core::support::{Check, Finding};
 use lockkit_core::{DistributedLock, Error, Key, LockExt};
 use lockkit_zk::ZkLock;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};

@@ -1,6 +1,6 @@
 //! Authentication, ACLs and quotas.
 
-use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
+use conformance_tests::servers::{Disconnect, Framing, Proxy, Zookeeper};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Which};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
@@ -61,7 +61,7 @@ async fn an_exhausted_quota_fails_acquires_but_not_renewals() {
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
     let lock = open(&format!("zk://{}/full?prefix=", proxy.address()));
     let mut holder = holding(&lock, "a").await;
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
 }
 
@@ -70,7 +70,8 @@ async fn mutual_tls_requires_a_client_certificate() {
     let server = Zookeeper::builder().tls().start().unwrap();
     let files = server.certificates().unwrap();
     let (certificate, key) = files.client();
-    let (address, authority) = (server.address(), files.authority());
+    let address = server.address();
+    let authority = files.authority();
     let ca = format!("zks://{address}?{LONG_TIMEOUTS}&tls_ca={}", authority.display());
     let with_identity =
         format!("{ca}&tls_cert={}&tls_key={}", certificate.display(), key.display());

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule};
+use conformance_tests::servers::{Action, Disconnect, Framing, Proxy, Rule};
 use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, LockExt, Mode, Stage, Wake};
 use lockkit_zk::ZkLock;
 use tokio::task::JoinSet;
@@ -141,7 +141,7 @@ async fn waiters_are_notified_after_a_listing_has_failed() {
     let mut waiters =
         join(&[client(&[proxy.address()], LONG_TIMEOUTS)], KEY, permit(2), 0, 2).await;
     // Only a listing names the claims.
-    proxy.rule(Rule::answers("permit-2").act(Action::Cut(Cut::Reset)).times(1));
+    proxy.rule(Rule::responses("permit-2").act(Action::Cut(Disconnect::Reset)).times(1));
     for (holder, waiter) in holders.iter_mut().zip(&mut waiters) {
         holder.release().await;
         waiter.notified().await;
@@ -188,7 +188,7 @@ async fn a_release_costs_one_listing_per_client() {
     wait_for_queue_len(server(), KEY, held.len() + WAITERS).await;
     // Every listing names this node, and no other response does.
     let last = queue(server(), KEY).pop().unwrap();
-    let listings = proxy.rule(Rule::answers(last.rsplit_once('/').unwrap().1));
+    let listings = proxy.rule(Rule::responses(last.rsplit_once('/').unwrap().1));
     let settled = async || loop {
         let before = listings.count();
         tokio::time::sleep(Duration::from_millis(300)).await;

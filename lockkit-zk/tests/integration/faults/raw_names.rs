@@ -20,7 +20,8 @@ fn key(name: &str) -> Key {
 }
 
 async fn list(lock: &ZkLock, prefix: &str) -> Vec<String> {
-    let (mut names, mut from) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut from = None;
     loop {
         let page = lock.list(prefix, from.as_ref()).await.unwrap();
         names.extend(page.keys.iter().map(|key| key.as_str().to_owned()));
@@ -48,7 +49,8 @@ async fn every_operation_uses_the_unencoded_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nested_names_are_independent_locks() {
-    let (lock, rival) = (raw_client("/nested", ""), raw_client("/nested", ""));
+    let lock = raw_client("/nested", "");
+    let rival = raw_client("/nested", "");
     let inner = must_acquire(&lock, "/a/b").await;
     assert_eq!(lock.inspect(&key("a")).await.unwrap(), None);
     assert!(!lock.force_release(&key("a"), Which::Whoever).await.unwrap());

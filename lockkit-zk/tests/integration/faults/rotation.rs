@@ -6,7 +6,7 @@ use std::path::Path;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::{
-    Certificates, Cut, Data, Framing, Proxy, Zookeeper, ZookeeperBuilder,
+    Certificates, Data, Disconnect, Framing, Proxy, Zookeeper, ZookeeperBuilder,
 };
 use lockkit_core::{Credentials, DistributedLock, Error, LockExt, LossReason};
 use lockkit_zk::ZkLock;
@@ -24,7 +24,8 @@ fn long_sessions() -> ZookeeperBuilder {
 /// Two clients of the user `app` whose password is in `file`: one reads it as `password_file`, and
 /// the other through a provider.
 fn clients(url: &str, file: &Path) -> [ZkLock; 2] {
-    let (provided, path) = (open(url), file.to_owned());
+    let provided = open(url);
+    let path = file.to_owned();
     provided.core().set_credentials_provider(move || {
         let password = fs::read_to_string(&path);
         async move { Ok(Credentials::new("app", password?)) }
@@ -53,7 +54,7 @@ async fn a_session_adds_a_new_digest_password() {
 
     // A reconnect reads the password.
     fs::write(&file, "second").unwrap();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     let warned = |lock: &ZkLock| lock.core().warnings().iter().any(|w| w.contains("acl=creator"));
     eventually(Strict(TIMEOUT), "a warning about `acl=creator`", || locks.iter().all(warned)).await;
 
@@ -63,7 +64,7 @@ async fn a_session_adds_a_new_digest_password() {
     locks[0].try_acquire("c").await.unwrap().unwrap().release().await.unwrap();
     locks[1].ping().await.unwrap();
 
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     assert_eq!(renew_all(&mut holders).await, [true; 2]);
 }
 
@@ -76,7 +77,8 @@ async fn a_session_resumes_with_a_new_sasl_password() {
     let locks = clients(&url, file.path());
     let fixed = open(&format!("{url}&username=app&password=first"));
     let mut holders = [holding(&locks[0], "a").await, holding(&locks[1], "b").await];
-    let (guard, doomed) = (must_acquire(&locks[0], "c").await, must_acquire(&fixed, "d").await);
+    let guard = must_acquire(&locks[0], "c").await;
+    let doomed = must_acquire(&fixed, "d").await;
     let waiter = tokio::spawn(locks[1].acquire(waiting_request("c").timeout(TIMEOUT * 3)));
     let claims =
         || server.ephemerals().unwrap().iter().map(|(_, nodes)| nodes.len()).sum::<usize>();
@@ -104,7 +106,8 @@ async fn a_session_resumes_with_a_new_sasl_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_reconnects_with_a_new_client_certificate() {
     let server = long_sessions().tls().start().unwrap();
-    let (files, directory) = (server.certificates().unwrap(), tempfile::tempdir().unwrap());
+    let files = server.certificates().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let next = Certificates::make(directory.path()).unwrap();
     let concat = |paths: [&Path; 2]| paths.map(|path| fs::read(path).unwrap()).concat();
     let both = directory.path().join("both.pem");
@@ -120,7 +123,7 @@ async fn a_session_reconnects_with_a_new_client_certificate() {
     let mut holders = [holding(&lock, "a").await];
 
     // After the restart, the server trusts only the authority of the new certificate.
-    let key_store = server.process().launch().lasting().join("server-with-key.pem");
+    let key_store = server.process().launch().persistent_dir().join("server-with-key.pem");
     fs::write(key_store, concat([&next.server().1, &next.server().0])).unwrap();
     fs::copy(next.authority(), files.authority()).unwrap();
     fs::copy(next.client().0, cert).unwrap();
@@ -139,7 +142,8 @@ async fn watermarks_survive_a_digest_rotation() {
     };
     let names = ["read", "unused", "late"].map(|name| lockkit_core::Key::new(name).unwrap());
     let [read, unused, late] = &names;
-    let (before, during) = (client("old", OLD), client("old", &format!("{OLD},{NEW}")));
+    let before = client("old", OLD);
+    let during = client("old", &format!("{OLD},{NEW}"));
     before.raise_watermark(read, 1).await.unwrap();
     before.raise_watermark(unused, 1).await.unwrap();
     during.watermark(read).await.unwrap();

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
-use conformance_tests::do_not_nest;
-use conformance_tests::servers::{Cut, Framing, Proxy, Toward, Zookeeper};
+use conformance_tests::assert_not_reentrant;
+use conformance_tests::servers::{Disconnect, Framing, Proxy, Toward, Zookeeper};
 use lockkit_core::{LockExt, LossReason, Request, Settings};
 use lockkit_zk::{ZkLock, ZkOptions};
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,8 +16,10 @@ use super::fixture::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiry_affects_only_the_claims_of_that_session() {
     let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
-    let (lock, other) = (client(&[proxy.address()], "ttl=9s"), client(&[server().address()], ""));
-    let (a, b) = (must_acquire(&lock, "ends-a").await, must_acquire(&lock, "ends-b").await);
+    let lock = client(&[proxy.address()], "ttl=9s");
+    let other = client(&[server().address()], "");
+    let a = must_acquire(&lock, "ends-a").await;
+    let b = must_acquire(&lock, "ends-b").await;
     let same_client = must_acquire(&lock, Request::new("ends-c").ttl(Duration::from_secs(8))).await;
     let elsewhere = must_acquire(&other, "ends-d").await;
     let waiter = tokio::spawn(lock.acquire(waiting_request("ends-d")));
@@ -48,7 +50,7 @@ async fn an_external_session_is_used_and_left_open() {
     options.prefix = String::new();
     let new = || ZkLock::from_client(client.clone(), Settings::default(), options.clone()).unwrap();
     let lock = new();
-    do_not_nest([&lock, &new()], "external").await;
+    assert_not_reentrant([&lock, &new()], "external").await;
     let guard = must_acquire(&lock, "external").await;
     assert!(guard.remaining() <= client.session_timeout());
     let node = queue(server(), "external").remove(0);
@@ -117,7 +119,7 @@ async fn a_release_succeeds_if_the_session_expires_before_the_response() {
     let release = tokio::spawn(async move { guard.release().await });
     wait_for_queue_len(server(), "outlived", 0).await;
     proxy.refuse();
-    proxy.cut(Cut::Reset);
+    proxy.disconnect(Disconnect::Reset);
     server().expire(session).unwrap();
     proxy.pass(Toward::Client);
     proxy.accept().unwrap();
@@ -180,7 +182,8 @@ async fn child() {
     // `is_held` must be false immediately after the pause, without waiting for a timer.
     let lost_on_resume = loop {
         // The pause can begin at any point, so read the clock only once, and after `is_held`.
-        let (held, now) = (guard.is_held(), std::time::Instant::now());
+        let held = guard.is_held();
+        let now = std::time::Instant::now();
         let was_paused = now.duration_since(last) > Duration::from_millis(1_500);
         last = now;
         if was_paused || !held {

@@ -27,10 +27,13 @@ async fn the_certificate_must_match_the_host_and_tls_ca() {
     let files = server.certificates().unwrap();
     let (cert, key) = files.client();
     let url = |hosts: &str, ca: &Path| {
-        let (ca, cert, key) = (ca.display(), cert.display(), key.display());
+        let ca = ca.display();
+        let cert = cert.display();
+        let key = key.display();
         format!("zks://{hosts}?tls_ca={ca}&tls_cert={cert}&tls_key={key}&op_timeout=9s")
     };
-    let (address, ca) = (server.address(), files.authority());
+    let address = server.address();
+    let ca = files.authority();
     must_acquire(&open(&url(&address.to_string(), &ca)), "a").await.release().await.unwrap();
 
     // The same server, at an address that its certificate does not name.

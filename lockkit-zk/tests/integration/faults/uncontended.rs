@@ -26,7 +26,8 @@ const KEY: &str = "uncontended";
 async fn an_uncontended_cycle_sends_two_requests() {
     const CYCLES: u64 = 100;
     let (server, lock) = warm_up_fast_path().await;
-    let (packets, start) = (server.packets().unwrap(), Instant::now());
+    let packets = server.packets().unwrap();
+    let start = Instant::now();
     for _ in 0..CYCLES {
         must_acquire(&lock, KEY).await.release().await.unwrap();
     }

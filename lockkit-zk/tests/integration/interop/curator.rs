@@ -41,7 +41,8 @@ async fn shares_a_queue_with_the_curator_mutex() {
 #[ignore = "full tier: interop"]
 async fn shares_a_queue_with_the_curator_read_write_lock() {
     let server = Zookeeper::start().unwrap();
-    let (lock, mut peer) = (client(&server, "&layout=rw"), curator(&server));
+    let lock = client(&server, "&layout=rw");
+    let mut peer = curator(&server);
     assert_shared_queue(&server, &lock, &mut peer, "write").await;
     // Readers of both libraries share the lock, and each excludes the other library's writers.
     let reader = lock.acquire(Request::new(KEY).shared()).await.unwrap();
@@ -70,7 +71,8 @@ async fn shares_raw_names_with_curator() {
 #[ignore = "full tier: interop"]
 async fn the_curator_mutex_waits_for_readers_and_permits() {
     let server = Zookeeper::start().unwrap();
-    let (lock, mut peer) = (client(&server, ""), curator(&server));
+    let lock = client(&server, "");
+    let mut peer = curator(&server);
     assert_eq!(peer.request("acquire mutex 10000"), "granted");
     assert!(lock.try_acquire(Request::new(KEY).shared()).await.unwrap().is_none());
     assert_eq!(peer.request("release mutex"), "released");
@@ -86,7 +88,8 @@ async fn the_curator_mutex_waits_for_readers_and_permits() {
 #[ignore = "full tier: interop"]
 async fn a_nested_name_blocks_the_curator_mutex_if_it_sorts_first() {
     let server = Zookeeper::start().unwrap();
-    let (lock, mut peer) = (client(&server, "&names=raw"), curator(&server));
+    let lock = client(&server, "&names=raw");
+    let mut peer = curator(&server);
     let _last = lock.acquire(format!("/{KEY}/b")).await.unwrap();
     assert_eq!(peer.request("acquire mutex 10000"), "granted");
     assert_eq!(peer.request("release mutex"), "released");
@@ -98,7 +101,8 @@ async fn a_nested_name_blocks_the_curator_mutex_if_it_sorts_first() {
 #[ignore = "full tier: interop"]
 async fn refuses_the_paths_of_the_curator_latch_and_semaphores() {
     let server = Zookeeper::start().unwrap();
-    let (lock, mut peer) = (client(&server, ""), curator(&server));
+    let lock = client(&server, "");
+    let mut peer = curator(&server);
     for (kind, recipe) in [
         ("latch", "LeaderLatch"),
         ("semaphore", "InterProcessSemaphoreV2"),

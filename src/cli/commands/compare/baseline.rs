@@ -211,7 +211,8 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (change, noise) = (self.change() * 100.0, self.noise() * 100.0);
+        let change = self.change() * 100.0;
+        let noise = self.noise() * 100.0;
         write!(f, "{} {} by {change:.0} % (± {noise:.0} %)", self.service, self.workload)
     }
 }

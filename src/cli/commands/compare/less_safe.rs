@@ -6,7 +6,7 @@
 //! Gaps, recovery times, errors and the order of notifications are such results, so they are not
 //! compared.
 
-use lockkit_core::internal::Check;
+use lockkit_core::support::Check;
 
 use super::deployment::{Deployment, Failure, Warning};
 use super::fault_report::{Outcome, Trial};
@@ -49,7 +49,8 @@ pub(super) fn changes(baseline: &Report, now: &Report, was_interrupted: bool) ->
 
 fn weaker_capabilities(before: &CapabilityReport, now: &CapabilityReport) -> Vec<String> {
     let weaker = |name, order: &[&str], before: Option<&String>, now: Option<&String>| {
-        let (before, now) = (before?, now?);
+        let before = before?;
+        let now = now?;
         let rank = |value| order.iter().position(|known| known == value);
         (rank(now)? < rank(before)?).then(|| format!("{name} changed from `{before}` to `{now}`"))
     };
@@ -178,12 +179,16 @@ mod tests {
     }
 
     fn warn(service: &mut Service, check: &str, text: &str) {
-        let (check, text, servers) = (check.into(), text.into(), vec!["server 1".into()]);
+        let check = check.into();
+        let text = text.into();
+        let servers = vec!["server 1".into()];
         service.deployment.as_mut().unwrap().warnings.push(Warning { check, servers, text });
     }
 
     fn overlap(service: &mut Service) {
-        let (two_holders_ms, stale_writes, stale_writes_rejected) = (40, 3, 1);
+        let two_holders_ms = 40;
+        let stale_writes = 3;
+        let stale_writes_rejected = 1;
         for trial in &mut service.injected_faults {
             let observed =
                 Observed { two_holders_ms, stale_writes, stale_writes_rejected, ..<_>::default() };

@@ -202,8 +202,8 @@ mod tests {
     #[test]
     fn format_1_round_trips() {
         let report: Report = serde_json::from_str(report::GOLDEN).unwrap();
-        let (old, new): (serde_json::Value, _) =
-            (serde_json::from_str(report::GOLDEN).unwrap(), serde_json::to_value(&report).unwrap());
+        let old: serde_json::Value = serde_json::from_str(report::GOLDEN).unwrap();
+        let new = serde_json::to_value(&report).unwrap();
         assert_eq!(old, new);
     }
 }

@@ -264,7 +264,7 @@ impl Percentiles {
 
 impl Cost {
     pub(super) fn from_rounds(costs: Vec<f64>, stretch: Option<f64>) -> Option<Self> {
-        let Median { value: ratio, noise } = Median::of(costs)?;
+        let Median { value: ratio, margin_of_error: noise } = Median::of(costs)?;
         Some(Self { ratio, noise, stretch })
     }
 }
@@ -282,8 +282,8 @@ impl std::ops::AddAssign for Violations {
     }
 }
 
-impl From<lockkit_measure::Faults> for Violations {
-    fn from(faults: lockkit_measure::Faults) -> Self {
+impl From<lockkit_measure::Violations> for Violations {
+    fn from(faults: lockkit_measure::Violations) -> Self {
         Self { two_holders: faults.overlaps, fences_out_of_order: faults.disorders }
     }
 }

@@ -1,6 +1,6 @@
 //! What a run has compared with its baseline, and what it has not.
 
-use lockkit_core::internal::Check;
+use lockkit_core::support::Check;
 
 use super::baseline::{Comparison, missing_services};
 use super::deployment::Deployment;

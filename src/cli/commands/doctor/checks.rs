@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{Error, Guard, LockExt, Request};
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use tokio::time::sleep;
 
 use super::{Examination, members, servers, tls};
@@ -56,7 +56,8 @@ async fn run_until_failure(
     clients: &[LockClient; 2],
     examination: &mut Examination,
 ) -> Result<(), FailedCheck> {
-    let (lock, findings) = (&clients[0], &mut examination.findings);
+    let lock = &clients[0];
+    let findings = &mut examination.findings;
     // Keep the result of the first request: its error best explains a bad URL.
     let first = lock.ping().await;
     examination.members = members::check(url, lock, findings).await;
@@ -114,7 +115,8 @@ async fn check_notifications(
     clients[1].ping().await?;
     clients[1].core().await_short_grace_period().await;
     let poll_interval = lock.core().settings().poll.0;
-    let (mut series, mut shortest) = (handover::Series::default(), Duration::MAX);
+    let mut series = handover::Series::default();
+    let mut shortest = Duration::MAX;
     let mut round_trip = Duration::MAX;
     for _ in 0..MAX_HANDOVERS {
         let start = Instant::now();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::backend::url::Authority;
 use crate::migration::url::stores;
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ pub(super) async fn check(
     // If the member list is denied or unavailable, still report the servers in the URL.
     let members = lock.members().await.unwrap_or_default();
     let members: Vec<_> =
-        members.into_iter().map(|m| (m.what, spawn_probes(m.addresses))).collect();
+        members.into_iter().map(|m| (m.role, spawn_probes(m.addresses))).collect();
     let mut servers: Vec<_> =
         join_probes(from_url).await.into_iter().map(Server::from_url).collect();
     for (description, probes) in members {
@@ -41,7 +41,8 @@ pub(super) async fn check(
             }
         }
         if !known {
-            let (description, aliases) = (Some(description), Vec::new());
+            let description = Some(description);
+            let aliases = Vec::new();
             servers.push(Server { description, in_url: false, probes, aliases });
         }
     }
@@ -90,7 +91,8 @@ impl Server {
                 let addresses: Vec<_> = tried.iter().map(|probe| &*probe.address).collect();
                 let errors: Vec<_> =
                     tried.iter().filter_map(|probe| probe.outcome.clone().err()).collect();
-                let (addresses, errors) = (addresses.join(", "), errors.join("; "));
+                let addresses = addresses.join(", ");
+                let errors = errors.join("; ");
                 let hint = if self.in_url {
                     ""
                 } else {

@@ -9,7 +9,7 @@ mod verdict;
 
 use std::fmt;
 
-use lockkit_core::internal::{Check, Consequence, Finding, Status};
+use lockkit_core::support::{Check, Consequence, Finding, Status};
 use serde::Serialize;
 
 use self::args::DoctorArgs;
@@ -113,7 +113,8 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     let clients = [tested.open()?, tested.open()?];
     let store = location::describe(selection.url());
 
-    let (mut signals, mut examination) = (Signals::register()?, Examination::default());
+    let mut signals = Signals::register()?;
+    let mut examination = Examination::default();
     let result = tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "running checks")),
         result = run_all(tested.url(), &clients, &mut examination) => Ok(result),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{Error, Reading, Server};
-use lockkit_core::internal::{Check, Finding, Status};
+use crate::{ClockSample, Error, Server};
+use lockkit_core::support::{Check, Finding, Status};
 
 use crate::cli::store::LockClient;
 
@@ -13,7 +13,7 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// Adds findings for each server, and returns the servers. An error is only a note, because locking can
 /// work even if server information is denied or unavailable.
 pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec<Server> {
-    let minimum = lock.core().capabilities().least_version;
+    let minimum = lock.core().capabilities().min_version;
     let servers = match lock.servers().await {
         Err(error) if !matches!(error, Error::Unsupported(_)) => {
             let cause = format!("the servers' settings could not be read ({})", error.reason());
@@ -69,7 +69,7 @@ fn parse_version(version: &str) -> Vec<u32> {
     version[..end].split('.').map_while(|part| part.parse().ok()).collect()
 }
 
-fn check_clock(reading: &Reading) -> (Status, String) {
+fn check_clock(reading: &ClockSample) -> (Status, String) {
     let (offset, behind) = reading.difference();
     let millis = Duration::from_millis(u64::try_from(offset.as_millis()).unwrap_or(u64::MAX));
     let offset = humantime::format_duration(millis);
@@ -117,8 +117,9 @@ mod tests {
 
     #[test]
     fn a_clock_offset_is_a_warning() {
-        let (here, within) = (SystemTime::now(), Duration::from_millis(3));
-        let check = |there| check_clock(&Reading { there, here, within });
+        let here = SystemTime::now();
+        let within = Duration::from_millis(3);
+        let check = |there| check_clock(&ClockSample { there, here, within });
         assert_eq!(check(here + within).0, Status::Passed);
         let (status, text) = check(here - Duration::from_secs(90));
         assert_eq!(status, Status::Failed);

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use lockkit_core::internal::{Check, Finding, Level, Status};
+use lockkit_core::support::{Check, Finding, Level, Status};
 use lockkit_core::url::{Address, Connections, Protection};
 use tokio::net::lookup_host;
 use tokio::time::timeout;

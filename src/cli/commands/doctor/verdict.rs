@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use crate::{Capabilities, Capability, Failover, LeaseKind};
-use lockkit_core::internal::{Check, Consequence, Finding, Status};
+use lockkit_core::support::{Check, Consequence, Finding, Status};
 use serde::{Deserialize, Serialize};
 
 /// The values of the JSON form are stable.

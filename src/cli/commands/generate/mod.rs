@@ -40,7 +40,8 @@ pub(crate) fn man(args: &ManArgs, lockkit: Command) -> Result<Exit, Exit> {
 }
 
 fn page(command: &Command) -> std::io::Result<Vec<u8>> {
-    let (man, mut page) = (clap_mangen::Man::new(command.clone()), Vec::new());
+    let man = clap_mangen::Man::new(command.clone());
+    let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;

@@ -10,7 +10,7 @@ use std::fmt;
 use std::time::SystemTime;
 
 use crate::{Error, JobStatus, ScheduleOutcome};
-use lockkit_core::internal::{job_status, latest_occurrence};
+use lockkit_core::support::{job_status, latest_occurrence};
 use serde::Serialize;
 
 use self::args::InspectArgs;

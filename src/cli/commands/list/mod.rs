@@ -24,7 +24,9 @@ pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     misplaced::warn_about_url(&args.prefix, "prefix");
     let lock = store::connect_to_list(&args.store).await?;
     let limit = usize::try_from(args.limit.get()).unwrap_or(usize::MAX);
-    let (mut held, mut cursor, mut truncated) = (BTreeMap::new(), None::<Cursor>, false);
+    let mut held = BTreeMap::new();
+    let mut cursor = None::<Cursor>;
+    let mut truncated = false;
     loop {
         let page = lock.list(&args.prefix, cursor.as_ref()).await?;
         // Some stores return the same key on more than one page.
@@ -56,7 +58,9 @@ async fn fetch_holders(
     lock: &LockClient,
     keys: impl Iterator<Item = Key>,
 ) -> Result<Vec<(Key, KeyState)>, Exit> {
-    let (mut keys, mut requests, mut held) = (keys, JoinSet::new(), Vec::new());
+    let mut keys = keys;
+    let mut requests = JoinSet::new();
+    let mut held = Vec::new();
     loop {
         for key in keys.by_ref().take(CONCURRENCY.saturating_sub(requests.len())) {
             let lock = LockClient::clone(lock);

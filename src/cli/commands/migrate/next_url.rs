@@ -1,7 +1,6 @@
 //! Prints a store's URL for the next step of a migration, without its secrets.
 
-use lockkit_core::internal::may_be_secret;
-use lockkit_core::support::redact;
+use lockkit_core::support::{may_be_secret, redact};
 use lockkit_core::url::decode;
 
 use crate::FenceOffset;

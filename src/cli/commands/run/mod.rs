@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::{Guard, Key, LockExt, LossReason, Request};
 use humantime::format_duration;
-use lockkit_core::internal::{Check, rounded};
+use lockkit_core::support::{Check, rounded};
 use rustix::process::Signal;
 
 use self::acquire::Acquired;
@@ -194,7 +194,8 @@ async fn finish(
     ending: &Ending,
     signals: &mut Signals,
 ) -> Exit {
-    let (guard, mut exit) = (acquired.guard(), ending.exit(args));
+    let guard = acquired.guard();
+    let mut exit = ending.exit(args);
     if let Acquired::Job(run, _) = acquired {
         if ending.is_success() {
             match job::record_success(lock, run, signals).await {
@@ -221,7 +222,8 @@ async fn finish(
     if released.is_ok() && min_hold.is_zero() {
         args.log(format_args!("released `{}`", guard.key().redacted()));
     } else if released.is_ok() {
-        let (key, min_hold) = (guard.key(), format_duration(min_hold));
+        let key = guard.key();
+        let min_hold = format_duration(min_hold);
         args.log(format_args!(
             "`{}` is released once it has been held for {min_hold}",
             key.redacted()

@@ -85,7 +85,8 @@ impl fmt::Display for Error {
 pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
     let lines: Vec<_> = lines(text).collect();
     let literal_settings = literal_settings(&lines);
-    let (mut variables, mut next) = (BTreeMap::new(), 0);
+    let mut variables = BTreeMap::new();
+    let mut next = 0;
     while let Some(line) = lines.get(next) {
         next += 1;
         if is_ignored(line) {
@@ -185,7 +186,9 @@ fn split_at_closing_quote(line: &str, quote: char) -> Option<(&str, &str)> {
 /// Reads a value whose lines end with a backslash. A Windows path or a password may also end with
 /// one, so it continues onto an assignment only if white space precedes it.
 fn continued(first: &str, following: &[&str]) -> Option<(String, usize)> {
-    let (mut text, mut line, mut count) = (String::new(), first, 0);
+    let mut text = String::new();
+    let mut line = first;
+    let mut count = 0;
     while let (Some(start), Some(next)) = (line.strip_suffix('\\'), following.get(count)) {
         let stands_alone = is_ignored(next) || assignment(next).is_some();
         if without_comment(line) != line || (stands_alone && !start.ends_with([' ', '\t'])) {

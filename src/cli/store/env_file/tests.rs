@@ -80,7 +80,8 @@ fn released(text: &str) -> Option<BTreeMap<&str, &str>> {
     let lines = text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
     let variables = lines.map(|line| {
         let (name, value) = line.split_once('=')?;
-        let (name, value) = (name.strip_prefix("export ").unwrap_or(name).trim(), value.trim());
+        let name = name.strip_prefix("export ").unwrap_or(name).trim();
+        let value = value.trim();
         let within = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
         let valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         valid.then_some((name, within('"').or_else(|| within('\'')).unwrap_or(value)))

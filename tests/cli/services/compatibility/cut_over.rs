@@ -10,7 +10,8 @@ use crate::sandbox::Sandbox;
 
 /// Migrates from the store to an SQLite file, and from another file to the store.
 pub(super) fn check(url: &str, features: &[Feature]) {
-    let (source, target) = (Sandbox::new(), Sandbox::new());
+    let source = Sandbox::new();
+    let target = Sandbox::new();
     // Records are never deleted, and the URLs of a server share them. In the old store only the ID
     // keeps them apart, and in the new one the hash of the old URL does.
     let named = format!("{}?migration_id={}", target.url(), fastrand::u64(..));

@@ -39,7 +39,8 @@ fn redis_survives_client_side_faults() {
     // On a busy machine, the holder may only run again after the rival has acquired the lock.
     let partition = run.tested("partition");
     let (target, rival) = target_and_rival(partition);
-    let (notified, acquired) = (target["notified_ms"].as_u64().unwrap(), rival["from_ms"].as_u64());
+    let notified = target["notified_ms"].as_u64().unwrap();
+    let acquired = rival["from_ms"].as_u64();
     let reported = partition["notified_first"].as_bool().unwrap();
     assert!(Some(notified) == acquired || reported == (Some(notified) < acquired), "{partition}");
     assert!(partition["errors"]["lost: expired"].as_u64() >= Some(1), "{partition}");

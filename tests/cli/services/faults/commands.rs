@@ -1,6 +1,6 @@
 //! `--fault NAME=COMMAND`.
 
-use conformance_tests::servers::{Data, Fault, Redis, eventually};
+use conformance_tests::servers::{Data, Redis, ServerError, eventually};
 
 use super::{Run, TIMEOUT, TTL, start};
 use crate::sandbox::{Sandbox, is_running};
@@ -69,7 +69,7 @@ fn a_new_server_is_waited_for_and_its_restart_is_survived() {
     let url = format!("redis://{}", server.address());
     let job = start(&sandbox, "6s", &["--fault", fault, &url]);
     let requested =
-        || sandbox.exists("requested").then_some(()).ok_or_else(|| Fault::new("no file"));
+        || sandbox.exists("requested").then_some(()).ok_or_else(|| ServerError::new("no file"));
     eventually("the command", TIMEOUT, requested).unwrap();
     server.process().restart(Data::Kept).unwrap();
     std::fs::write(sandbox.path("restarted"), "").unwrap();

@@ -23,7 +23,8 @@ fn start_until_paused(sandbox: &Sandbox, redis: &SharedRedis) -> Job {
 
 #[test]
 fn ctrl_c_while_a_holder_is_paused() {
-    let (sandbox, redis) = (Sandbox::new(), SharedRedis::start());
+    let sandbox = Sandbox::new();
+    let redis = SharedRedis::start();
     let job = start_until_paused(&sandbox, &redis);
     job.signal(Signal::INT);
     let run = Run::finish(130, &sandbox, job);
@@ -37,8 +38,10 @@ fn ctrl_c_while_a_holder_is_paused() {
 
 #[test]
 fn ctrl_c_while_a_command_runs() {
-    let (sandbox, redis) = (Sandbox::new(), SharedRedis::start());
-    let (first, second) = ("first=sleep 600 & touch started; wait", "second=touch ran");
+    let sandbox = Sandbox::new();
+    let redis = SharedRedis::start();
+    let first = "first=sleep 600 & touch started; wait";
+    let second = "second=touch ran";
     let job = start(&sandbox, TTL, &["--fault", first, "--fault", second, &redis.url]);
     wait_until("the command runs", || sandbox.exists("started"));
     job.signal(Signal::INT);
@@ -51,7 +54,8 @@ fn ctrl_c_while_a_command_runs() {
 
 #[test]
 fn a_paused_holder_does_not_outlive_a_killed_compare() {
-    let (sandbox, redis) = (Sandbox::new(), SharedRedis::start());
+    let sandbox = Sandbox::new();
+    let redis = SharedRedis::start();
     let job = start_until_paused(&sandbox, &redis);
     job.signal(Signal::KILL);
     job.wait();

@@ -48,7 +48,8 @@ impl Run {
     #[track_caller]
     fn finish(code: i32, sandbox: &Sandbox, job: Job) -> Self {
         let output = job.wait_up_to(TIMEOUT);
-        let (stdout, stderr) = (&output.stdout, &output.stderr);
+        let stdout = &output.stdout;
+        let stderr = &output.stderr;
         assert_eq!(output.shell_status(), code, "unexpected exit status: {stdout}{stderr}");
         assert_eq!(processes_in(sandbox), [], "processes were left behind: {stderr}");
         let report = serde_json::from_str(&sandbox.read("r.json")).unwrap();

@@ -129,7 +129,8 @@ fn with_offset(url: &str, offset: u64) -> String {
 }
 
 fn redis_and_etcd() -> (impl Sized, [String; 2]) {
-    let (redis, etcd) = (Redis::start().unwrap(), Etcd::start().unwrap());
+    let redis = Redis::start().unwrap();
+    let etcd = Etcd::start().unwrap();
     let urls = [("redis", redis.address()), ("etcd", etcd.address())];
     ((redis, etcd), urls.map(|(scheme, address)| format!("{scheme}://{address}?{SETTINGS}")))
 }
@@ -137,7 +138,8 @@ fn redis_and_etcd() -> (impl Sized, [String; 2]) {
 #[test]
 fn from_redis_to_etcd_to_postgres_to_zookeeper() {
     let (_servers, [redis, etcd]) = redis_and_etcd();
-    let (postgres, zookeeper) = (Postgres::start().unwrap(), Zookeeper::start().unwrap());
+    let postgres = Postgres::start().unwrap();
+    let zookeeper = Zookeeper::start().unwrap();
     let mut shop = Shop::open(&redis);
     let etcd = shop.migrate(&redis, &etcd);
     let postgres = shop.migrate(&etcd, &format!("{}?{SETTINGS}", postgres.url()));

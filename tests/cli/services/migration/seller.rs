@@ -63,8 +63,8 @@ fn request(
     guard: &Guard,
     stock: u64,
 ) -> Option<u64> {
-    let (fence, deadline) =
-        (guard.fence().unwrap(), guard.deadline().map_or(0, BootInstant::as_nanos));
+    let fence = guard.fence().unwrap();
+    let deadline = guard.deadline().map_or(0, BootInstant::as_nanos);
     let line = format!("{verb} {} {fence} {deadline} {stock}\n", std::process::id());
     stockroom.get_mut().write_all(line.as_bytes()).unwrap();
     let mut response = String::new();

@@ -48,7 +48,8 @@ impl Ledger {
         let numbers: Vec<u64> = numbers.split(' ').map(|n| n.parse().unwrap()).collect();
         let [pid, fence, deadline, stock] = numbers.try_into().unwrap();
         let now = BootInstant::now().as_nanos();
-        let (is_read, is_valid) = (verb == "read", now < deadline);
+        let is_read = verb == "read";
+        let is_valid = now < deadline;
         self.open_sale.take_if(|(open, _)| *open == connection);
         if is_read && is_valid {
             self.overlaps += u64::from(self.open_sale.is_some_and(|(_, until)| now < until));

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::Core;
-use lockkit_core::internal::tls::Tls;
+use lockkit_core::support::tls::Tls;
 use lockkit_core::url::{TlsFiles, TlsPem};
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlSslMode;

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
-use lockkit_core::on_lock_thread;
+use lockkit_core::on_background_runtime;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, MySqlConnection, PgConnection};
@@ -41,7 +41,7 @@ pub(crate) async fn run<T: Send + 'static>(
     verifies: bool,
     connect: impl Future<Output = sqlx::Result<T>> + Send + 'static,
 ) -> sqlx::Result<T> {
-    if !verifies || !on_lock_thread() {
+    if !verifies || !on_background_runtime() {
         return connect.await;
     }
     let (mut sender, mut receiver) = oneshot::channel();

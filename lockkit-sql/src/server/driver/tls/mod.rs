@@ -5,7 +5,7 @@ pub(crate) mod handshake;
 
 use std::path::{Path, PathBuf};
 
-use lockkit_core::internal::tls::install_provider;
+use lockkit_core::support::tls::install_provider;
 use lockkit_core::url::TlsFiles;
 use lockkit_core::{Core, Result};
 use sqlx::ConnectOptions;

@@ -1,6 +1,6 @@
 //! Connections are numbers here, and waiters are letters.
 
-use lockkit_core::support::Priority::{Acquire, Poll, Release, Renewal};
+use lockkit_core::Priority::{Acquire, Poll, Release, Renewal};
 
 use super::Action::{Check, Close, Lend, Open, WakeAt};
 use super::*;

@@ -46,7 +46,8 @@ impl SessionStrategy {
                     session.run(&self.statements.acquire[0][0], &args).await
                 }
                 LockTimeout::NoWait => {
-                    let (id, limit) = (sql.id(claim), millis(claim.ttl).to_string());
+                    let id = sql.id(claim);
+                    let limit = millis(claim.ttl).to_string();
                     let args = [
                         ("key", Value::Bytes(claim.key.as_str().as_bytes())),
                         ("number", Value::Int(id.number)),

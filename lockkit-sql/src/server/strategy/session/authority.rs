@@ -71,7 +71,8 @@ impl SessionStrategy {
         order: &RequestOrder,
         deadline: Deadline,
     ) -> Result<QueryResult> {
-        let (client, fence) = (&self.client, &self.statements.fence);
+        let client = &self.client;
+        let fence = &self.statements.fence;
         if self.strategy == Strategy::Advisory {
             return Ok(self.run(session, fence, args, deadline).await?.result);
         }

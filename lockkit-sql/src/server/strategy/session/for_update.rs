@@ -35,7 +35,8 @@ impl SessionStrategy {
         claim: &Claim,
         wait: LockTimeout,
     ) -> Result<Option<AcquiredLock>> {
-        let (mut rounds, mut since) = (0, None);
+        let mut rounds = 0;
+        let mut since = None;
         let mut was_held = false;
         while rounds < MAX_ROUNDS {
             rounds += 1;
@@ -91,7 +92,7 @@ impl SessionStrategy {
                 LockFailure::MissingGate | LockFailure::MissingSlots => check_blocked(elapsed)?,
                 LockFailure::IncompatibleMode(_) if self.set_permit_limit(claim).await? => continue,
                 LockFailure::IncompatibleMode(other) if !may_retry => {
-                    return Err(Error::other_family(&claim.key, other, claim.mode));
+                    return Err(Error::incompatible_modes(&claim.key, other, claim.mode));
                 }
                 LockFailure::IncompatibleMode(_) => {}
             }
@@ -134,7 +135,8 @@ impl SessionStrategy {
             && claim.mode == Mode::Exclusive
         {
             let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
-            let (client, set_intent) = (&self.client, &self.statements.set_intent);
+            let client = &self.client;
+            let set_intent = &self.statements.set_intent;
             // Best effort: without the marker, the writer only waits longer.
             let _ = client.execute(set_intent, &args, self.client.background_deadline()).await;
         }

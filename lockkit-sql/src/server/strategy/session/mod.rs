@@ -93,7 +93,8 @@ pub(crate) struct SessionStrategy {
 
 impl SessionStrategy {
     pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, table: &TableName) -> Self {
-        let (strategy, pool_size) = (options.strategy, options.pool);
+        let strategy = options.strategy;
+        let pool_size = options.pool;
         let pooler = SessionPooler::new(options.session_pooler);
         let limits = Limits { shared: pool_size, reserved: 0, pins: true };
         let sessions = Pool::new(Arc::clone(&client.connector), limits);

@@ -61,7 +61,8 @@ pub(super) fn relocked(response: &SessionResponse) -> Result<AcquiredLock> {
     let rows = &response.result.rows;
     let int =
         |row: usize, column| rows.get(row).map_or(Ok(0), |row| row.int(column)).map_err(malformed);
-    let (token, last_token) = (int(0, 0)?, int(2, 0)?);
+    let token = int(0, 0)?;
+    let last_token = int(2, 0)?;
     let fence = (token == last_token).then(|| read_fence(token)).transpose()?;
     let owner = LockOwner::read(rows.get(1))?;
     Ok(AcquiredLock { sent: response.sent, fence, mark: int(1, 0)?, owner })

@@ -16,7 +16,8 @@ impl SessionStrategy {
     /// Deletes one batch of old rows, and returns their number. It deletes row by row, because
     /// MySQL locks every row that a statement scans, which would block claims.
     async fn sweep(&self) -> Result<u64> {
-        let (client, statements) = (&self.client, &self.statements);
+        let client = &self.client;
+        let statements = &self.statements;
         let old_rows =
             client.execute(&statements.find_old, &[], client.background_deadline()).await?;
         let mut deleted = 0;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::internal::step_by_step;
-use lockkit_core::support::jitter;
+use lockkit_core::support::{jitter, step_by_step};
 use lockkit_core::{Bell, Claim, Deadline, Error, Mode, Result, Wake};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -62,12 +61,15 @@ impl WaitTask {
         mut session: Session,
         deadline: Deadline,
     ) -> Self {
-        let (bell, stop) = (Arc::new(Bell::new()), Arc::new(AtomicBool::new(false)));
+        let bell = Arc::new(Bell::new());
+        let stop = Arc::new(AtomicBool::new(false));
         let (sender, outcome) = oneshot::channel();
         let slice = deadline.one_request().hedge_delay().clamp(MIN_SLICE, MAX_SLICE);
         session.watch(None);
-        let (strategy, claim) = (Arc::clone(strategy), claim.clone());
-        let (task_bell, stopped) = (Arc::clone(&bell), Arc::clone(&stop));
+        let strategy = Arc::clone(strategy);
+        let claim = claim.clone();
+        let task_bell = Arc::clone(&bell);
+        let stopped = Arc::clone(&stop);
         // Requests are polled in the background runtime's context, so the task runs there.
         tokio::spawn(async move {
             let outcome = wait(&strategy, &claim, session, slice, &stopped).await;

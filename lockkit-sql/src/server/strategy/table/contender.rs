@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::internal::{BatchKind, Batched, Pending};
+use lockkit_core::support::{BatchKind, Batched, Pending};
 use lockkit_core::{
     Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake, Watched,

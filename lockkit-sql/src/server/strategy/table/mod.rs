@@ -15,8 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use lockkit_core::internal::Batcher;
-use lockkit_core::support::RenewalBatcher;
+use lockkit_core::support::{Batcher, RenewalBatcher};
 use lockkit_core::{
     Claim, ClaimOps, Contender, Deadline, Holder, Key, Priority, Result, Wake, Which,
 };
@@ -145,7 +144,8 @@ impl TableStrategy {
     /// Deletes one batch of unused rows, and returns their number.
     async fn sweep(&self) -> Result<u64> {
         let time = i64::try_from(RETENTION.as_micros()).unwrap_or(i64::MAX);
-        let (client, args) = (&self.client, [("ttl", Value::Int(time))]);
+        let client = &self.client;
+        let args = [("ttl", Value::Int(time))];
         let deadline = client.background_deadline().with_priority(Priority::Poll);
         let swept = client.execute(&self.statements.sweep, &args, deadline).await?;
         match client.dialect {

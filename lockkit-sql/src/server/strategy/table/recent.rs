@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn entries_expire_after_the_retention() {
-        let (a, b) = (Key::new("a").unwrap(), Key::new("b").unwrap());
+        let a = Key::new("a").unwrap();
+        let b = Key::new("b").unwrap();
         let recent = RecentKeys::new(Duration::from_secs(10));
         assert!(!recent.contains(&a));
         recent.insert(&a);

@@ -143,7 +143,9 @@ impl<'a> Record<'a> {
         let mut parts = text.splitn(5, ' ');
         let token = parts.next()?;
         let mut number = || parts.next()?.parse().ok();
-        let (ends, since, fence) = (number()?, number()?, number()?);
+        let ends = number()?;
+        let since = number()?;
+        let fence = number()?;
         Some(Self { token, ends, since, fence, label: parts.next()?, text })
     }
 }

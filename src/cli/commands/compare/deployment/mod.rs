@@ -4,7 +4,7 @@
 
 mod redact;
 
-use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::support::{Check, Finding, Status};
 use serde::{Deserialize, Serialize};
 
 use self::redact::Redactor;
@@ -154,7 +154,7 @@ impl Inspection {
                 continue;
             };
             server.version = reported.version.as_deref().map(|version| redactor.apply(version));
-            let settings = reported.facts.iter().filter(|(check, _)| SETTINGS.contains(check));
+            let settings = reported.details.iter().filter(|(check, _)| SETTINGS.contains(check));
             server.settings = settings
                 .map(|&(check, ref text)| Setting {
                     check: check.into(),
@@ -255,7 +255,8 @@ mod tests {
         for name in ["beta.internal:1", "delta:1"] {
             let mut server = crate::Server::new(name);
             server.version = Some("3.4".to_owned());
-            server.facts = vec![("role", "a follower of alpha:1".into()), ("jobs", "none".into())];
+            server.details =
+                vec![("role", "a follower of alpha:1".into()), ("jobs", "none".into())];
             examination.servers.push(server);
             examination.findings.push(warning(Check::NoFsync, "no fsync").on(name));
         }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use lockkit_core::internal::may_be_secret;
+use lockkit_core::support::may_be_secret;
 
 use crate::backend::url::{Address, Authority, ConnectUrl, decode};
 use crate::migration::url::stores;
@@ -87,7 +87,8 @@ impl Redactor {
 
     /// Replaces the longest match at each position. The result is not searched again.
     fn replace_known(&self, text: &str) -> String {
-        let (mut result, mut rest) = (String::new(), text);
+        let mut result = String::new();
+        let mut rest = text;
         loop {
             let in_word = result.ends_with(char::is_alphanumeric);
             let matches = self.replacements.iter().filter_map(|(from, to)| {

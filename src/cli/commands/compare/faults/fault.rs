@@ -53,7 +53,8 @@ impl Fault {
             if faults.iter().any(|fault| fault.name() == name) {
                 return Err(Exit::usage(format!("two faults have the name `{name}`")));
             }
-            let (name, script) = (name.to_owned(), script.to_owned());
+            let name = name.to_owned();
+            let script = script.to_owned();
             faults.push(Self::Command { name, script, timeout: args.fault_timeout });
         }
         Ok(faults)

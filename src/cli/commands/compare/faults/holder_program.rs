@@ -116,9 +116,10 @@ async fn hold(guard: Guard, requested: u64, ttl: Duration, input: &JoinHandle<()
     let mut lost = pin!(guard.lost());
     let mut observer = history::Holder::new(guard);
     let mut held = observer.poll();
-    let (mut notified, mut first_deadline) = (None, observer.hold().deadline);
+    let mut notified = None;
+    let mut first_deadline = observer.hold().deadline;
     let report_grant = |hold: &history::Hold, released, notified| {
-        let Some((from, until)) = hold.believed else { return };
+        let Some((from, until)) = hold.held_interval else { return };
         let [from, until, deadline] = [from, until, hold.deadline].map(BootInstant::as_nanos);
         let fence = hold.fence;
         let grant = Grant { requested, from, until, deadline, fence, released, notified };
@@ -126,7 +127,8 @@ async fn hold(guard: Guard, requested: u64, ttl: Duration, input: &JoinHandle<()
     };
     while held && notified.is_none() && !input.is_finished() {
         report_grant(observer.hold(), false, None);
-        let (elapsed, deadline) = (start.elapsed(), observer.hold().deadline);
+        let elapsed = start.elapsed();
+        let deadline = observer.hold().deadline;
         if elapsed < ttl / 6 {
             // This renewal may have been acknowledged before the fault.
             first_deadline = deadline;

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use lockkit_measure::proxy::{Cut, Policy, Toward};
+use lockkit_measure::proxy::{Disconnect, Policy, Toward};
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
@@ -101,13 +101,15 @@ impl Trial<'_, '_> {
         let healthy = |grant: &Grant| grant.released && grant.notified.is_none();
         self.wait_for_grant(healthy).await?;
         if self.fault.is_command() {
-            let (candidate, fault) = (self.subject.candidate, self.fault);
+            let candidate = self.subject.candidate;
+            let fault = self.fault;
             let safe = is_failover_safe(&candidate.url).await;
             let safe = safe.map_err(|error| format!("cannot inspect the deployment: {error}"))?;
             self.injection.declared = fault.declared(candidate.capabilities(), safe);
         }
         let sent = self.routes.iter().map(Route::sent).collect::<io::Result<Vec<_>>>();
-        let (sent, fresh) = (sent.map_err(proxy_failed)?, nanos(self.subject.ttl / 8));
+        let sent = sent.map_err(proxy_failed)?;
+        let fresh = nanos(self.subject.ttl / 8);
         let (target, grant) = self.wait_for_grant(|grant| grant.from + fresh > now()).await?;
 
         self.injection.from = Some(now());
@@ -152,8 +154,8 @@ impl Trial<'_, '_> {
         &mut self,
         wanted: impl Fn(&Grant) -> bool,
     ) -> Result<(usize, Grant), String> {
-        let (limit, is_before_fault) =
-            (self.subject.grant_timeout(), self.injection.from.is_none());
+        let limit = self.subject.grant_timeout();
+        let is_before_fault = self.injection.from.is_none();
         let found = wait_until(limit, || {
             if is_before_fault && self.holders.iter_mut().any(Holder::has_failed) {
                 return Some(None);
@@ -197,7 +199,7 @@ impl Trial<'_, '_> {
                 // The holder's first, before it can release the lock.
                 let mut routes = self.routes.iter().cycle().skip(target).take(HOLDERS);
                 let reset = |route: &Route| -> io::Result<usize> {
-                    route.proxies.iter().map(|proxy| proxy.cut(Cut::Reset)).sum()
+                    route.proxies.iter().map(|proxy| proxy.cut(Disconnect::Reset)).sum()
                 };
                 let counts: io::Result<Vec<_>> = routes.by_ref().map(reset).collect();
                 self.injection.active = now();

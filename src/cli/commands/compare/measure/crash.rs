@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{Error, LockExt, Request};
-use lockkit_measure::{Faults, Witness};
+use lockkit_measure::{ExclusionChecker, Violations};
 use tokio::task::JoinSet;
 
 use crate::cli::commands::compare::candidate::Candidate;
@@ -34,7 +34,8 @@ pub(super) async fn run(candidates: &[Candidate]) -> Result<Vec<Crashes>, Exit> 
         let ttl = Duration::from_millis(crashes[index].ttl_ms);
         for number in 0..HOLDERS {
             let client = candidate.clients[number % candidate.clients.len()].clone();
-            let (url, key) = (candidate.url.clone(), format!("measure:crash:{index}:{number}"));
+            let url = candidate.url.clone();
+            let key = format!("measure:crash:{index}:{number}");
             let name = candidate.name.clone();
             trials.spawn(async move {
                 let result = kill_and_recover(client, url, key, ttl).await;
@@ -59,7 +60,7 @@ async fn kill_and_recover(
     url: String,
     key: String,
     ttl: Duration,
-) -> Result<(Duration, Faults), Exit> {
+) -> Result<(Duration, Violations), Exit> {
     let request = Request::new(key.as_str()).timeout(ttl * 3 + Duration::from_secs(30));
     let mut holder =
         Holder::start(&url, &key, ttl, true).map_err(|error| Exit::new(exit::INTERNAL, error))?;
@@ -70,7 +71,7 @@ async fn kill_and_recover(
         let reason = format!("the holder process failed to acquire its lock{cause}");
         return Err(Exit::new(exit::UNAVAILABLE, reason));
     };
-    let checker = Witness::default();
+    let checker = ExclusionChecker::default();
     checker.enter(grant.fence);
     let waiter = tokio::spawn(async move {
         let guard = client.acquire(request).await?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{Error, Guard, LockExt, Request};
-use lockkit_measure::Witness;
+use lockkit_measure::ExclusionChecker;
 
 use super::server_work::OperationMeter;
 use crate::cli::commands::compare::report::{Handovers, Percentiles};
@@ -18,7 +18,7 @@ const RELEASE_DELAY: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct Series {
     latencies_us: Vec<f64>,
-    checker: Witness,
+    checker: ExclusionChecker,
     work: OperationMeter,
 }
 
@@ -64,7 +64,8 @@ impl Series {
         clients: &[LockClient],
         time: Duration,
     ) -> crate::Result<()> {
-        let (start, before) = (self.work.begin(&clients[0]).await, self.latencies_us.len());
+        let start = self.work.begin(&clients[0]).await;
+        let before = self.latencies_us.len();
         self.round(clients, time).await?;
         // The initial acquire and the final release add up to one more cycle.
         let grants = self.latencies_us.len() - before + 1;

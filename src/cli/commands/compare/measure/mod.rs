@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use crate::Key;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use lockkit_measure::{Median, Round, Tally, Witnesses, Workload};
+use lockkit_measure::{ExclusionCheckers, Median, Round, TaskLatencies, Workload};
 
 use self::cpu_time::CpuTime;
 use super::args::{CompareArgs, WorkloadKind};
@@ -70,7 +70,7 @@ impl Measurements {
 struct Series {
     total: Option<Round>,
     faults: Violations,
-    checkers: Witnesses,
+    checkers: ExclusionCheckers,
     rates: Vec<f64>,
     costs: Vec<f64>,
     cpu_time: CpuTime,
@@ -180,7 +180,8 @@ async fn run_round(
     time: Duration,
     record: &mut Measurements,
 ) -> crate::Result<()> {
-    let (clients, tasks) = (&candidate.clients, usize::from(args.tasks));
+    let clients = &candidate.clients;
+    let tasks = usize::from(args.tasks);
     for kind in &args.workload {
         match kind {
             WorkloadKind::Uncontended => {
@@ -224,7 +225,7 @@ async fn baseline_nanos(candidate: &Candidate, tasks: usize, time: Duration) -> 
         let client = candidate.clients[0].clone();
         async move {
             let key = Key::new(format!("measure:bare:{task}"))?;
-            let mut tally = Tally::new()?;
+            let mut tally = TaskLatencies::new()?;
             // Runs at least once, because an empty round would report a cost of zero.
             loop {
                 let start = Instant::now();

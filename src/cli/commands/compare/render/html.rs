@@ -129,9 +129,11 @@ fn timelines(report: &Report, fault: &str) -> Markup {
 }
 
 fn charts(report: &Report, workload: WorkloadKind) -> Markup {
-    let (mut rates, mut latencies) = (Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut latencies = Vec::new();
     for service in &report.services {
-        let (name, results) = (service.name.as_str(), &service.workloads);
+        let name = service.name.as_str();
+        let results = &service.workloads;
         let (cycles, handovers) = match workload {
             WorkloadKind::Uncontended => (results.uncontended.as_ref(), None),
             WorkloadKind::Contended => (results.contended.as_ref(), None),

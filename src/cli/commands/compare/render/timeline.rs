@@ -41,7 +41,8 @@ fn row(history: &fault_report::Timeline, holder: usize) -> Row {
 }
 
 fn overlap(one: &Hold, other: &Hold) -> Option<(u64, u64)> {
-    let (from, until) = (one.from_ms.max(other.from_ms), one.until_ms.min(other.until_ms));
+    let from = one.from_ms.max(other.from_ms);
+    let until = one.until_ms.min(other.until_ms);
     (from < until).then_some((from, until))
 }
 

@@ -38,7 +38,8 @@ impl AdvisorySql {
     /// result of `GET_LOCK` goes through a variable, because replicas receive a variable's value
     /// but would call a function themselves. Other servers use a prepared statement.
     pub(crate) fn acquire(&self, claim: &Claim) -> StatementBatch {
-        let (name, table) = (self.name_literal(claim), self.table.as_str());
+        let name = self.name_literal(claim);
+        let table = self.table.as_str();
         let key = literal(Dialect::MySql, claim.key.as_str().as_bytes());
         let fence = mysql_fence("@lockkit = 1", "0");
         let fence = fence.replace("{t}", table).replace("{key}", &key);

@@ -70,7 +70,8 @@ impl ForUpdateSql {
     /// disables autocommit to save a `BEGIN`, and uses `READ COMMITTED` so that a query for a
     /// missing row takes no gap lock, which would block other clients' inserts.
     pub(crate) fn settings(&self, claim: &Claim) -> SessionSettings {
-        let (table, columns) = (self.table.as_str(), self.columns());
+        let table = self.table.as_str();
+        let columns = self.columns();
         match self.dialect {
             Dialect::Postgres => SessionSettings {
                 text: format!(
@@ -148,12 +149,15 @@ impl ForUpdateSql {
 
     /// Locks the gate for a reader or writer.
     fn lock_gate(&self, claim: &Claim, wait: LockTimeout) -> String {
-        let (select, columns, gate) = (self.select(wait), self.columns(), self.gate(&claim.key));
+        let select = self.select(wait);
+        let columns = self.columns();
+        let gate = self.gate(&claim.key);
         let intent = match claim.mode {
             Mode::Shared => self.unless_a_writer_waits(&claim.key, wait),
             _ => String::new(),
         };
-        let (locking, skip) = (self.locking(claim.mode), skip(wait));
+        let locking = self.locking(claim.mode);
+        let skip = skip(wait);
         format!("{select} {columns} {gate} AND fence = 0{intent} {locking}{skip}")
     }
 
@@ -168,13 +172,17 @@ impl ForUpdateSql {
         slot: Option<i64>,
         wait: LockTimeout,
     ) -> String {
-        let (columns, from, name) = (self.columns(), self.from(), self.name(&claim.key));
-        let (locking, share) = (self.locking(Mode::Exclusive), self.locking(Mode::Shared));
+        let columns = self.columns();
+        let from = self.from();
+        let name = self.name(&claim.key);
+        let locking = self.locking(Mode::Exclusive);
+        let share = self.locking(Mode::Shared);
         let which = match slot {
             Some(slot) => format!("= {slot}"),
             None => format!("BETWEEN 2 AND {} LIMIT 1", limit + 1),
         };
-        let (select, skip) = (self.select(wait), skip(wait));
+        let select = self.select(wait);
+        let skip = skip(wait);
         let slot = format!("{from} WHERE name = {name} AND part {which} {locking}{skip}");
         match self.dialect {
             // Table names are lower case, so `Slot` cannot shadow the lock table.
@@ -241,7 +249,8 @@ impl ForUpdateSql {
     fn unless_a_writer_waits(&self, key: &Key, wait: LockTimeout) -> String {
         match self.dialect {
             Dialect::Postgres => {
-                let (from, name) = (self.from(), self.name(key));
+                let from = self.from();
+                let name = self.name(key);
                 format!(
                     " AND NOT EXISTS (SELECT {from} WHERE name = {name} AND part = 0 \
                      AND closed > now())"

@@ -44,7 +44,8 @@ impl ForUpdateSql {
 
     /// Reads the key's last fencing token.
     pub(crate) fn last_token(&self, key: &Key) -> StatementBatch {
-        let (from, name) = (self.from(), self.name(key));
+        let from = self.from();
+        let name = self.name(key);
         let text = format!("SELECT fence {from} WHERE name = {name} AND part = 0");
         StatementBatch::new(text, SuccessCondition::Always)
     }

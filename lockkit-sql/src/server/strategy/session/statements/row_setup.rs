@@ -29,7 +29,8 @@ pub(crate) enum LockFailure {
 impl ForUpdateSql {
     /// Rolls back a failed [`acquire`](Self::acquire), and reads the state of the key's rows.
     pub(crate) fn undo(&self, claim: &Claim) -> StatementBatch {
-        let (from, name) = (self.from(), self.name(&claim.key));
+        let from = self.from();
+        let name = self.name(&claim.key);
         let last = permit_limit(claim.mode).unwrap_or(0) + 1;
         let is_old = is_old(self.dialect);
         // MySQL starts a transaction implicitly, because autocommit is off.
@@ -75,7 +76,8 @@ impl ForUpdateSql {
         if self.dialect == Dialect::Postgres {
             return self.postgres_create_rows(claim);
         }
-        let (table, name) = (self.table.as_str(), self.name(&claim.key));
+        let table = self.table.as_str();
+        let name = self.name(&claim.key);
         let last = permit_limit(claim.mode)? + 1;
         let text = format!(
             "INSERT INTO `{table}` VALUES ({name}, 0, 0, UNIX_TIMESTAMP()) \
@@ -95,7 +97,8 @@ impl ForUpdateSql {
         if self.dialect == Dialect::Postgres {
             return self.postgres_create_rows(claim);
         }
-        let (from, name) = (self.from(), self.name(&claim.key));
+        let from = self.from();
+        let name = self.name(&claim.key);
         let last = permit_limit(claim.mode)? + 1;
         // The isolation level applies to one transaction.
         let text = format!(
@@ -109,7 +112,8 @@ impl ForUpdateSql {
     /// Creates the gate and slots that are missing, and succeeds if there were any. The insert waits
     /// for a transaction that has deleted or inserted a row, but not for one that only locks it.
     fn postgres_create_rows(&self, claim: &Claim) -> Result<StatementBatch> {
-        let (table, name) = (self.table.as_str(), self.name(&claim.key));
+        let table = self.table.as_str();
+        let name = self.name(&claim.key);
         let limit = permit_limit(claim.mode)?;
         let text = format!(
             "INSERT INTO \"{table}\" SELECT {name}, part, CASE part WHEN 1 THEN {limit} ELSE 0 END, \

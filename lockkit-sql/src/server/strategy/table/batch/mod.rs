@@ -11,8 +11,7 @@ mod postgres;
 
 use std::sync::Arc;
 
-use lockkit_core::internal::{Batch, BatchKind, Batched, BatchedBy};
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Outcome};
 use lockkit_core::{BootInstant, Deadline};
 
 use self::mysql::MySqlBatch;

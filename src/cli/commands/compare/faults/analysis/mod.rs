@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lockkit_measure::history::{self, Broken, Pass, RunContext};
+use lockkit_measure::history::{self, LockCycle, RunContext, Violation};
 
 use super::fault::Declared;
 use super::holder::{Grant, History, Span, nanos};
@@ -131,13 +131,16 @@ fn admits_second_holder(period: Span, holds: &[Held]) -> bool {
 /// increase. The checker's other findings concern liveness, which a user's system does not promise.
 fn check(holds: &[Held], injection: &Injection) -> (u64, u64) {
     let passes: Vec<_> = holds.iter().map(to_pass).collect();
-    let held = |pass: &Pass| passes.iter().position(|other| other == pass).map(|i| holds[i].1);
-    let (mut overlaps, mut out_of_order) = (Vec::new(), BTreeSet::new());
+    let held = |pass: &LockCycle| passes.iter().position(|other| other == pass).map(|i| holds[i].1);
+    let mut overlaps = Vec::new();
+    let mut out_of_order = BTreeSet::new();
     let context = RunContext { ttl: injection.ttl, ..RunContext::default() };
     for finding in history::check(&passes, &context) {
-        let (Broken::Overlap(one, other) | Broken::Fence(one, other)) = &finding else { continue };
+        let (Violation::Overlap(one, other) | Violation::Fence(one, other)) = &finding else {
+            continue;
+        };
         let (Some(earlier), Some(later)) = (held(one), held(other)) else { continue };
-        if matches!(finding, Broken::Overlap(..)) {
+        if matches!(finding, Violation::Overlap(..)) {
             overlaps.push((later.from, later.until.min(earlier.until)));
             continue;
         }
@@ -152,7 +155,8 @@ fn check(holds: &[Held], injection: &Injection) -> (u64, u64) {
         }
     }
     overlaps.sort_unstable();
-    let (mut total, mut covered) = (0, 0);
+    let mut total = 0;
+    let mut covered = 0;
     for (from, until) in overlaps {
         // An overlap with a hold that was observed only once still counts.
         total += until.max(from + 1).saturating_sub(from.max(covered));
@@ -161,18 +165,24 @@ fn check(holds: &[Held], injection: &Injection) -> (u64, u64) {
     (total, out_of_order.len() as u64)
 }
 
-fn to_pass(&(process, grant): &Held) -> Pass {
+fn to_pass(&(process, grant): &Held) -> LockCycle {
     let [asked, from, until, deadline] =
         [grant.requested, grant.from, grant.until, grant.deadline].map(BootInstant::from_nanos);
-    let (fence, believed) = (grant.fence, Some((from, until)));
-    Pass {
+    let fence = grant.fence;
+    let believed = Some((from, until));
+    LockCycle {
         process,
         key: String::new(),
         mode: Mode::Exclusive,
-        asked,
+        requested_at: asked,
         ended: from,
         limit: from.since(asked),
-        outcome: history::Outcome::Granted(history::Hold { fence, believed, deadline, loss: None }),
+        outcome: history::Outcome::Granted(history::Hold {
+            fence,
+            held_interval: believed,
+            deadline,
+            loss: None,
+        }),
     }
 }
 
@@ -193,7 +203,9 @@ impl StaleWrites {
             writes.extend(own.iter().filter_map(|&(i, at)| Some((at, holder, grants.get(i)?))));
         }
         writes.sort_by_key(|(at, ..)| *at);
-        let (mut stale, mut latest_grant, mut highest_fence) = (Self::default(), 0, None);
+        let mut stale = Self::default();
+        let mut latest_grant = 0;
+        let mut highest_fence = None;
         for (at, holder, grant) in writes {
             if grant.from < latest_grant {
                 stale.count += 1;

@@ -5,8 +5,10 @@ const DECLARED: Declared = Declared { overlap: true, fences_out_of_order: false 
 
 /// A released hold. All times in these tests are milliseconds.
 fn grant(from: u64, until: u64, fence: u64) -> Grant {
-    let (from, until) = (from * MS, until * MS);
-    let (fence, deadline) = (Some(fence), until + MS);
+    let from = from * MS;
+    let until = until * MS;
+    let fence = Some(fence);
+    let deadline = until + MS;
     Grant { requested: from - MS, from, until, deadline, fence, released: true, notified: None }
 }
 
@@ -22,7 +24,8 @@ fn holder(grant: Grant, writes: &[u64]) -> History {
 
 /// A fault from 1000 to 2000, in a trial that ends at 6000.
 fn injection(declared: Declared) -> Injection {
-    let (from, until) = (Some(1000 * MS), Some(2000 * MS));
+    let from = Some(1000 * MS);
+    let until = Some(2000 * MS);
     Injection { from, until, end: 6000 * MS, ..Injection::new(Duration::from_secs(3), declared) }
 }
 

@@ -177,7 +177,8 @@ fn two_holders(service: &Service) -> Text {
 
 fn all_stale_writes(service: &Service) -> Option<Text> {
     service.tested_faults().next()?;
-    let (mut total, mut accepted_in) = (Observed::default(), Vec::new());
+    let mut total = Observed::default();
+    let mut accepted_in = Vec::new();
     for (fault, observed) in service.tested_faults() {
         total.stale_writes += observed.stale_writes;
         total.stale_writes_rejected += observed.stale_writes_rejected;
