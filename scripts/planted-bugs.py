@@ -168,16 +168,13 @@ def build(targets):
     return programs
 
 
-def run(programs, test, bug, timing, full_tier):
+def run(programs, test, bug):
     """Whether it failed, and what it said."""
     target, name = target_and_filter(test)
     program, folder = programs[target]
     environment = {**os.environ, CHOICE: bug, "RUST_BACKTRACE": "0"}
-    if timing:
-        environment["LOCKKIT_TIMING"] = "1"
-    flags = ["--include-ignored"] if full_tier else []
     try:
-        done = subprocess.run([program, *flags, "--exact", name], cwd=folder, env=environment, timeout=LIMIT,
+        done = subprocess.run([program, "--exact", name], cwd=folder, env=environment, timeout=LIMIT,
                               stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         return done.returncode != 0, done.stdout.decode(errors="replace")
     except subprocess.TimeoutExpired as hung:
@@ -189,7 +186,7 @@ def outcome(programs, bug):
     start, said = time.monotonic(), []
     for test in listed(bug["test"]):
         for attempt in range(1, ATTEMPTS + 1):
-            failed, output = run(programs, test, bug["name"], bug.get("timing", False), bug.get("full_tier", False))
+            failed, output = run(programs, test, bug["name"])
             if failed:
                 break
         found = next((text for text in listed(bug["says"]) if text in output), None)
