@@ -80,7 +80,6 @@ impl EtcdLock {
     }
 
     fn new(core: Core, endpoints: Vec<Endpoint>, prefix: Prefix, names: Option<Names>) -> Self {
-        core.set_hedged();
         Self { shared: Arc::new(Shared::new(core, endpoints, prefix, names)) }
     }
 }

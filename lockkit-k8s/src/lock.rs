@@ -48,7 +48,6 @@ impl K8sLock {
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { source, settings, options } = config::parse(url)?;
         let core = Core::new(capabilities(), settings);
-        core.set_hedged();
         let client = Client::new(core.clone(), Connector::new(source, core.clone())?);
         Ok(Self { shared: Arc::new(Shared::new(core, client, options)?) })
     }
@@ -69,7 +68,6 @@ impl K8sLock {
         options: K8sOptions,
     ) -> Result<Self> {
         let core = Core::new(capabilities(), settings);
-        core.set_hedged();
         let client = Client::external(core.clone(), client);
         Ok(Self { shared: Arc::new(Shared::new(core, client, options)?) })
     }

@@ -102,7 +102,6 @@ impl RedisLock {
         let namespace = Namespace::new(config::parse_prefix(&options.prefix)?, options.names);
         let core = Core::new(capabilities(&servers, &options), settings);
         core.set_connect_timeout(connect.connect_timeout);
-        core.set_hedged();
         core.set_grace_period(options.grace_period);
         for warning in &connect.warnings {
             core.warn(*warning);

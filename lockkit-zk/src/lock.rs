@@ -52,7 +52,6 @@ impl ZkLock {
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { mut servers, root, connect, settings, options } = config::parse(url)?;
         let core = Core::new(capabilities(), settings);
-        core.set_hedged();
         // An unresponsive server uses up `connect_timeout`, so a request must outlast that even if
         // it is slightly shorter than `op_timeout`.
         let minimum = core.op_timeout() + Duration::from_millis(1);
@@ -91,7 +90,6 @@ impl ZkLock {
         options: ZkOptions,
     ) -> Result<Self> {
         let core = Core::new(capabilities(), settings);
-        core.set_hedged();
         Self::new(core, SessionSource::External(client), "", options)
     }
 

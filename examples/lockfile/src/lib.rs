@@ -55,10 +55,7 @@ impl FileLock {
         let settings = Settings::default().read(&mut params)?;
         params.finish("lockfile")?;
 
-        let core = Core::new(CAPABILITIES, settings);
-        // There is no connection that could be dead, so waiting longer is always better than a retry.
-        core.set_hedged();
-        Ok(Self { core, file: path.into() })
+        Ok(Self { core: Core::new(CAPABILITIES, settings), file: path.into() })
     }
 }
 

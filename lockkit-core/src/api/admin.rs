@@ -99,7 +99,6 @@ impl<'a> AdminCall<'a> {
     fn timeouts(&self) -> Timeouts {
         let op_timeout = self.core.op_timeout();
         match Deadline::current() {
-            _ if !self.core.is_hedged() => Timeouts { first: op_timeout, if_slow: Duration::ZERO },
             Some(of_caller) => {
                 Timeouts { first: of_caller.remaining().max(op_timeout), if_slow: Duration::ZERO }
             }

@@ -39,9 +39,6 @@ impl Core {
         core.set_connect_timeout(connect_timeouts.max().copied());
         let pools = parts.iter().flat_map(|(_, part)| part.client().claim_pools());
         core.client().set_claim_pools(pools.cloned().collect());
-        if parts.iter().all(|(_, part)| part.is_hedged()) {
-            core.set_hedged();
-        }
         for (label, part) in parts {
             part.0.parent.get_or_init(|| Parent { core: Arc::downgrade(&core.0), label });
             // The part has already logged these.

@@ -454,7 +454,6 @@ impl Core {
             Err(invalid) => return Acquire::invalid(invalid),
         };
         options.connect_timeout = self.connect_timeout();
-        options.is_hedged = self.is_hedged();
         options.resumes = ticket.is_some();
         let contender = contend(Claim { owner: options.stored_owner.clone(), ..claim.clone() });
 

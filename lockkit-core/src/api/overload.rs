@@ -8,8 +8,8 @@ impl Core {
     /// Draws a copy of an overdue request from the client's budget for copies and retries. Returns
     /// `false` if the copy must not be sent.
     ///
-    /// A [hedged](Self::set_hedged) backend must call it before each copy. The engine then also knows
-    /// that a copy may arrive late, and repeats the release to undo it.
+    /// A backend that sends copies must call it before each one. The engine then also knows that a copy
+    /// may arrive late, and repeats the release to undo it.
     pub fn allows_copy(&self, deadline: Deadline) -> bool {
         self.outermost().client().allows_copy(deadline.priority())
     }

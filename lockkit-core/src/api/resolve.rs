@@ -104,7 +104,6 @@ pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)>
         ttl,
         wait: request.wait.unwrap_or(settings.wait),
         op_timeout: claim.op_timeout,
-        is_hedged: false,
         connect_timeout: Duration::ZERO,
         attempts: request.attempts,
         renew: request.renew.unwrap_or(true),

@@ -1,6 +1,6 @@
 //! The parts of [`Core`] with which backends wait for a slow store.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{Core, resolve};
@@ -12,27 +12,11 @@ const MIN_BACKGROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct SlowStore {
-    is_hedged: AtomicBool,
     /// When the store last responded to a step of a slow handshake, as [`BootInstant::as_nanos`].
     last_step: AtomicU64,
 }
 
 impl Core {
-    /// Declares that the backend does not need a timeout to recover from a dead connection. Each
-    /// [`Deadline`] then allows all the time in which a response is useful, such as the rest of the
-    /// lease, so a slow store costs no lock. Call it before the client's first request.
-    ///
-    /// If a request has no response after its [`hedge_delay`](Deadline::hedge_delay), a backend with
-    /// connections must keep it in flight and also try another one. [`race`](crate::support::race) does
-    /// that.
-    pub fn set_hedged(&self) {
-        self.0.slow.is_hedged.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn is_hedged(&self) -> bool {
-        self.0.slow.is_hedged.load(Ordering::Acquire)
-    }
-
     /// Returns a deadline `timeout` from now, for a request that the backend starts by itself.
     pub fn deadline(&self, timeout: Duration) -> Deadline {
         Deadline::new(timeout, self.op_timeout())

@@ -20,9 +20,6 @@ pub(crate) struct Options {
     pub(crate) ttl: Duration,
     pub(crate) wait: Wait,
     pub(crate) op_timeout: Duration,
-    /// Whether the backend replaces a dead connection by itself, so that a request can have all the
-    /// time of its operation.
-    pub(crate) is_hedged: bool,
     /// The client's `connect_timeout`, or zero if the user did not set one.
     pub(crate) connect_timeout: Duration,
     pub(crate) attempts: Option<NonZeroU32>,

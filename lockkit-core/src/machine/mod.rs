@@ -58,8 +58,6 @@ pub(crate) struct Machine {
     options: Options,
     phase: Phase,
     in_flight: Option<InFlight>,
-    /// Whether a request has used up its `op_timeout`.
-    has_timed_out: bool,
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
     has_spare: bool,
@@ -95,7 +93,6 @@ impl Machine {
             options,
             phase: Phase::New,
             in_flight: None,
-            has_timed_out: false,
             acquire_deadline: NEVER,
             has_spare: false,
             history: AttemptHistory::new(NEVER),

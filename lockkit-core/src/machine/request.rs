@@ -1,15 +1,14 @@
 //! Decides how urgent each request is and how long it may take, and reports one that is overdue.
 //!
-//! A renewal may use the rest of its lease, and an attempt the rest of the caller's timeout. That
-//! requires a backend which replaces a dead connection by itself. Any other backend learns of one
-//! only through a timeout, so it gets `op_timeout`, and more once that has proved too short.
+//! A renewal may use the rest of its lease, and an attempt the rest of the caller's timeout, so that a
+//! slow store costs no lock. Replacing a dead connection within that time is the backend's task.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::{Demand, Priority, Rank, not_sent};
 use super::{Effect, Machine, NEVER, Operation, Phase, timing};
-use crate::types::{BootInstant, Error, EventKind, Stage};
+use crate::types::{BootInstant, Error, EventKind};
 use crate::util::fast_hash;
 
 /// The request whose result the machine is waiting for.
@@ -71,8 +70,7 @@ impl Machine {
     pub(super) fn begin_request(&mut self, now: BootInstant, operation: Operation) -> Duration {
         let timeout = self.request_timeout(now, operation).max(timing::TICK);
         let op_timeout = self.options.op_timeout;
-        let is_reported = self.options.is_hedged && timeout > op_timeout;
-        let overdue_at = if is_reported { now + op_timeout } else { NEVER };
+        let overdue_at = if timeout > op_timeout { now + op_timeout } else { NEVER };
         self.in_flight =
             Some(InFlight { operation, sent: now, timeout, overdue_at, precedes_copy: false });
         timeout
@@ -88,38 +86,21 @@ impl Machine {
     fn request_timeout(&self, now: BootInstant, operation: Operation) -> Duration {
         let ttl = self.options.ttl;
         let op_timeout = self.options.op_timeout;
-        let available = match (&self.phase, operation) {
+        match (&self.phase, operation) {
             (Phase::Held(held) | Phase::Lingering(held), _) => held.lease_left(now),
-            (Phase::Sweeping(_), _) => return op_timeout,
-            (_, Operation::Attempt(_)) if self.options.has_zero_timeout() => return op_timeout,
+            (Phase::Sweeping(_), _) => op_timeout,
+            (_, Operation::Attempt(_)) if self.options.has_zero_timeout() => op_timeout,
             // A grant or a release that takes longer than the TTL has no effect.
             (_, Operation::Attempt(_)) => self.acquire_deadline.since(now).min(ttl).max(op_timeout),
             _ => ttl,
-        };
-        if self.options.is_hedged {
-            return available;
         }
-        let needs_more = match operation {
-            // A claim's only attempt cannot be repeated with more time.
-            Operation::Attempt(Stage::Try) => true,
-            // A large stop margin leaves time for one failure, so a slow response must not count as one.
-            Operation::Renew if available < ttl / 2 => true,
-            _ => self.has_timed_out,
-        };
-        let wanted = if needs_more { timing::silence_limit(ttl, op_timeout) } else { op_timeout };
-        if operation != Operation::Renew {
-            return wanted.min(available);
-        }
-        // Cap a large `op_timeout`, so that a failed renewal can be retried before the deadline.
-        wanted.min((ttl / 6).max(available / 2)).min(available)
     }
 
     /// Takes the request in flight, whose result has arrived.
     pub(super) fn finish_request(&mut self, now: BootInstant) -> Option<Finished> {
         let InFlight { operation, sent, timeout, precedes_copy, .. } = self.in_flight.take()?;
-        let is_slow = now.since(sent) >= timing::hedge_delay(self.options.op_timeout, timeout);
-        self.has_timed_out |= is_slow;
-        let may_be_repeated = is_slow && self.options.is_hedged;
+        let hedge_delay = timing::hedge_delay(self.options.op_timeout, timeout);
+        let may_be_repeated = now.since(sent) >= hedge_delay;
         let may_have_copy = may_be_repeated && precedes_copy;
         Some(Finished { operation, sent, may_be_repeated, may_have_copy })
     }

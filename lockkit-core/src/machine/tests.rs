@@ -37,7 +37,6 @@ fn started(timeout: Duration, poll: Duration) -> Claim {
         ttl: MS(30_000),
         wait: Wait::Within(timeout),
         op_timeout: MS(2000),
-        is_hedged: true,
         connect_timeout: Duration::ZERO,
         attempts: None,
         renew: true,

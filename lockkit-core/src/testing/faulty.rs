@@ -188,9 +188,9 @@ impl DistributedLock for Faulty {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let token = claim.token;
         let key = claim.key.clone();
-        let hedged_op_timeout = self.core().is_hedged().then_some(claim.op_timeout);
+        let op_timeout = claim.op_timeout;
         let inner = self.inner.contend(claim);
-        let injector = Injector { token, key, hedged_op_timeout, script: Arc::clone(&self.script) };
+        let injector = Injector { token, key, op_timeout, script: Arc::clone(&self.script) };
         Box::new(FaultyContender { inner, injector })
     }
 
@@ -258,8 +258,7 @@ struct FaultyContender {
 struct Injector {
     token: Token,
     key: Key,
-    /// The claim's `op_timeout`, if the backend detects dead connections by itself.
-    hedged_op_timeout: Option<Duration>,
+    op_timeout: Duration,
     script: Arc<Script>,
 }
 
@@ -339,10 +338,12 @@ impl Injector {
     ) -> Result<T> {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
-        let op_timeout = self.hedged_op_timeout.filter(|_| op != Op::Attempt(Stage::Try));
-        let deadline = op_timeout.map(|op_timeout| Deadline::new(timeout, op_timeout));
-        // The probe takes a moment too.
-        let limit = deadline.map(|deadline| deadline.hedge_delay() + deadline.short_delay());
+        let deadline = Deadline::new(timeout, self.op_timeout);
+        let limit = match op {
+            Op::Attempt(Stage::Try) => None,
+            // The probe takes a moment too.
+            _ => Some(deadline.hedge_delay() + deadline.short_delay()),
+        };
         let result = async {
             self.script.before(&fault, limit).await?;
             let response = real.await?;

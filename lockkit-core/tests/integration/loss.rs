@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{MS, fixture, real_fixture};
 use lockkit_core::testing::{Fault, Op, Outcome};
-use lockkit_core::{DistributedLock, LockExt, LossReason, Memory, Request, Stage};
+use lockkit_core::{LockExt, LossReason, Memory, Request, Stage};
 
 /// Renewal responses arrive close to the deadline while two threads call `is_held`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,11 +46,22 @@ async fn a_lost_guard_is_never_held_again() {
     }
 }
 
+/// The in-memory backend sends no copies, and does nothing else about a slow store.
+#[tokio::test(start_paused = true)]
+async fn a_round_trip_of_a_quarter_of_the_ttl_costs_no_lock() {
+    let ttl = MS(30_000);
+    let fixture = fixture();
+    fixture.faulty.all(&Fault::DelayAnswer(ttl / 4));
+    let guard = fixture.faulty.acquire(Request::new("k").ttl(ttl).timeout(ttl)).await.unwrap();
+
+    let lost = tokio::time::timeout(ttl * 5, guard.lost()).await;
+    assert!(lost.is_err(), "a slow store cost the lock: {lost:?}");
+    assert_eq!(fixture.faulty.count(Op::Attempt(Stage::Wait)), 0, "the attempt was repeated");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_late_renewal_does_not_revive_the_lock() {
     let fixture = fixture();
-    // Otherwise the renewal times out, and the deadline can fall into the random delay of a retry.
-    fixture.faulty.core().set_hedged();
     fixture.faulty.every(Op::Renew, Fault::Hold);
     let request = Request::new("k").ttl(MS(3000)).op_timeout(MS(3000));
     let guard = fixture.faulty.acquire(request).await.unwrap();

@@ -169,7 +169,6 @@ impl SqlLock {
         let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
         let core = Core::new(capabilities(dialect, options), settings);
         core.set_connect_timeout(connect_timeout);
-        core.set_hedged();
         let connector = Connector::new(
             dialect,
             candidates(&core)?,

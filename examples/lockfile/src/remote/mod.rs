@@ -49,7 +49,6 @@ impl RemoteLock {
         params.finish("remote")?;
 
         let core = Core::new(CAPABILITIES, settings);
-        core.set_hedged();
         Ok(Self(Arc::new(Client::new(core, address, &prefix))))
     }
 }

@@ -22,10 +22,10 @@ use crate::types::{Released, Result, Stage, Token};
 ///   contender is also dropped in that context.
 /// - A request without a response may have taken effect, or may still do so. Every method must be
 ///   correct in either case.
-/// - `deadline` allows all the time in which a response is useful, if the backend has called
-///   [`Core::set_hedged`](crate::Core::set_hedged). Otherwise it allows the claim's `op_timeout`. That
-///   can grow to TTL/6 after a slow call, if the caller allows only one attempt, or for a renewal with
-///   less than half the TTL left.
+/// - `deadline` allows all the time in which a response is useful, such as the rest of the lease. A
+///   backend whose connection can die silently must not wait for it that long. After the
+///   [`hedge_delay`](Deadline::hedge_delay), it should keep the request in flight and also try another
+///   connection, as [`race`](crate::support::race) does.
 ///
 /// # Errors
 /// - Return [`Error::Unavailable`] when `deadline` passes.

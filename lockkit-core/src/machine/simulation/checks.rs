@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::client::Client;
 use super::network::Delivery;
 use super::script::Script;
-use super::{MS, START, TTL, World};
+use super::{START, TTL, World};
 use crate::machine::{Input, NEVER, Operation, Status, timing};
 use crate::types::{BootInstant, EventKind, LossReason, Mode, Wait};
 
@@ -98,9 +98,7 @@ impl Client {
     fn must_acquire(&self) -> bool {
         let Script { options, round_trip, .. } = &self.script;
         let Wait::Within(timeout) = options.wait else { return false };
-        // Without hedging, the first attempt may time out, and is retried after a delay.
-        let retry = if options.is_hedged { Duration::ZERO } else { *round_trip + MS(150) };
-        self.is_healthy(0) && !self.observed.met_rival && timeout > *round_trip + retry
+        self.is_healthy(0) && !self.observed.met_rival && timeout > *round_trip
     }
 
     /// The end of `min_hold`, if it applies.
@@ -133,12 +131,8 @@ impl Client {
         if self.holds(now) && self.is_healthy(0) && options.renew {
             let due = observed.last_request_at.unwrap() + TTL / 3;
             assert!(now <= due, "guarantee 4: no renewal within a third of the TTL");
-            // Without hedging, a slow renewal times out once, and is retried with more time.
             let round_trip = self.script.round_trip;
-            let may_time_out = !options.is_hedged && options.op_timeout < round_trip;
-            let retry = if may_time_out { options.op_timeout + TTL / 20 } else { Duration::ZERO };
-            let noticed_by =
-                observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + retry + round_trip);
+            let noticed_by = observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + round_trip);
             assert!(now <= noticed_by, "guarantee 4: a forced release was not detected");
         }
         if !self.script.pause.contains(&now) {

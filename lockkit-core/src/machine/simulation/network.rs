@@ -68,11 +68,7 @@ impl World<'_> {
             .then(|| pick(rng, [Slow, ConnectionRefused, LostRequest, LostResponse, Late]));
         self.log.record(self.now, request.client, &(request.operation, timeout, fault));
         // When the backend notices a dead connection.
-        let noticed = if script.options.is_hedged {
-            timing::hedge_delay(script.options.op_timeout, timeout)
-        } else {
-            timeout
-        };
+        let noticed = timing::hedge_delay(script.options.op_timeout, timeout);
         let round_trip = match fault {
             // Half of the requests take the longest round trip.
             None | Some(ConnectionRefused) => {

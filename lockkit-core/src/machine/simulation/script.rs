@@ -73,7 +73,6 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         ttl: TTL,
         wait: pick(rng, [Wait::Forever, Wait::Within(timeout), Wait::Within(Duration::ZERO)]),
         op_timeout: pick(rng, [TTL / 15, TTL / 6, TTL / 6, TTL]),
-        is_hedged: rng.bool(),
         connect_timeout: pick(rng, [Duration::ZERO, Duration::ZERO, TTL / 2]),
         attempts: NonZeroU32::new(pick(rng, [0, 0, 0, 0, 1, 3])),
         renew: rng.u8(..8) > 0,

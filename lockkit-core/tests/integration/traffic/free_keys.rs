@@ -151,9 +151,6 @@ async fn a_slight_overload_costs_no_release_and_no_lock_of_another_client() {
 async fn thirty_clients_use_the_capacity_of_an_overloaded_store() {
     const CAPACITY: u32 = 50;
     let service = Service::with_clients(30, MS(5)).await;
-    for client in &service.clients {
-        client.core().set_hedged();
-    }
     service.set_capacity(CAPACITY);
     assert_eq!(service.failures(CAPACITY / 2, 4, DEFAULT_TIMEOUT).await, 0);
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::{jitter, redact_path, rounded};
-use lockkit_core::{Deadline, Error, Result};
+use lockkit_core::{Deadline, Error, Priority, Result};
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteQueryResult, SqliteRow};
 use sqlx::{AssertSqlSafe, Executor, SqliteConnection};
@@ -45,7 +45,9 @@ impl DedicatedConnection {
         db: &'a Database,
         deadline: Deadline,
     ) -> Result<ConnectionGuard<'a>> {
+        let busy_until = busy_limit(deadline).end().into_std();
         let mut conn = self.lock(db, deadline.remaining()).await?;
+        conn.busy_until = busy_until;
         if conn.slot.is_none() {
             conn.refresh().await?;
         }
@@ -70,7 +72,14 @@ impl DedicatedConnection {
                 ))
             })?,
         };
-        Ok(ConnectionGuard { slot, closed: &self.closed, db, deadline, reopened: false })
+        Ok(ConnectionGuard {
+            slot,
+            closed: &self.closed,
+            db,
+            deadline,
+            busy_until: deadline,
+            reopened: false,
+        })
     }
 
     /// Closes the connection. Each later request opens a temporary one.
@@ -86,12 +95,26 @@ impl DedicatedConnection {
     }
 }
 
+/// How long a request waits for a file that another connection has locked.
+///
+/// A renewal must not miss a moment in which the file is free, so it stops just in time to name the
+/// cause of the loss. Any other request soon reports the cause and frees the connection, and the engine
+/// repeats it.
+fn busy_limit(deadline: Deadline) -> Deadline {
+    match deadline.priority() {
+        Priority::Renewal => deadline.with_reserve(),
+        _ => deadline.one_request(),
+    }
+}
+
 /// Exclusive use of a [`DedicatedConnection`].
 pub(crate) struct ConnectionGuard<'a> {
     slot: MutexGuard<'a, Option<OpenFile>>,
     closed: &'a AtomicBool,
     db: &'a Database,
     deadline: Instant,
+    /// Until when a statement is retried while the file is locked.
+    busy_until: Instant,
     reopened: bool,
 }
 
@@ -209,7 +232,7 @@ impl ConnectionGuard<'_> {
         match classify(&error) {
             FailureKind::Busy => {
                 let delay = jitter(BUSY_RETRY_DELAY);
-                if Instant::now() + delay >= self.deadline {
+                if Instant::now() + delay >= self.busy_until {
                     return Err(explain(&self.db.path, error));
                 }
                 tokio::time::sleep(delay).await;
@@ -225,5 +248,23 @@ impl ConnectionGuard<'_> {
                 Err(self.db.blocking.run(|path| explain(path, error)).await?)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_renewal_waits_for_a_locked_file_beyond_op_timeout() {
+        let op_timeout = Duration::from_secs(2);
+        let deadline = Deadline::new(op_timeout * 100, op_timeout);
+        for priority in [Priority::Acquire, Priority::Release] {
+            assert_eq!(busy_limit(deadline.with_priority(priority)).timeout(), op_timeout);
+        }
+
+        let renewal = busy_limit(deadline.with_priority(Priority::Renewal));
+        assert!(renewal.timeout() > op_timeout * 50);
+        assert!(renewal.timeout() <= deadline.timeout() - op_timeout / 8);
     }
 }
