@@ -14,8 +14,7 @@
 //! second rule if the local clock confirms `Date`.
 //!
 //! Neither rule uses `renewTime`, which comes from the holder's clock. The second rule subtracts
-//! any lead of `Date` that the dry run shows, and the client warns if that lead exceeds
-//! `clock_skew`.
+//! any lead of `Date` that the dry run shows.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
@@ -95,15 +94,14 @@ impl Expiries {
         Self { clock_skew, date_lead: Mutex::default(), history: Mutex::default() }
     }
 
-    /// Compares `Date` with the `stamp` of the write that it responds to, which `took` that long.
-    /// Returns whether `Date` is certainly further ahead than `clock_skew` allows.
-    pub(crate) fn compare_date(&self, stamp: i64, time: ResponseTime, took: Duration) -> bool {
-        let Some(date) = time.date else { return false };
+    /// Learns how far `Date` is ahead of the server, from the response to a write and the `stamp` of that
+    /// write. Returns whether the response has both times.
+    pub(crate) fn compare_date(&self, stamp: Option<i64>, time: ResponseTime) -> bool {
+        let Some((date, stamp)) = time.date.zip(stamp) else { return false };
         let lead = date.saturating_sub(stamp);
         // Both times are rounded down, so equal clocks can differ by one.
         *self.date_lead.lock() = Some(if lead > 1 { lead.saturating_add(1) } else { 0 });
-        let lead = Duration::from_secs(lead.try_into().unwrap_or(0));
-        lead.saturating_sub(took) > self.clock_skew.saturating_add(Duration::from_secs(1))
+        true
     }
 
     /// Whether `record` seems to have expired by the second rule, which a dry run must confirm.
@@ -214,11 +212,11 @@ mod tests {
             let time = at(70);
             expiries.observe(record.clone(), time, is_compared).expires <= time.received
         };
-        expiries.compare_date(5, at(5), Duration::ZERO);
+        expiries.compare_date(Some(5), at(5));
         assert!(expiries.needs_comparison(&record, at(70)) && !has_expired(false));
-        expiries.compare_date(10, at(70), Duration::ZERO);
+        expiries.compare_date(Some(10), at(70));
         assert!(!has_expired(true));
-        expiries.compare_date(70, at(70), Duration::ZERO);
+        expiries.compare_date(Some(70), at(70));
         assert!(has_expired(true));
     }
 
@@ -263,7 +261,7 @@ mod tests {
             prop_assert!(expiries.evaluate(record.clone(), time).expires >= end);
 
             let response = ResponseTime { received: start, date: Some(5 + proxy) };
-            prop_assert_eq!(expiries.compare_date(5, response, Duration::ZERO), proxy > 3);
+            prop_assert!(expiries.compare_date(Some(5), response));
             let observed = expiries.evaluate(record, time);
             prop_assert!(observed.expires >= end);
             let delay = Duration::from_secs(if proxy == 0 { 6 } else { 7 });

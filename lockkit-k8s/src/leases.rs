@@ -74,30 +74,14 @@ impl Leases {
         let stored = parse(body)?;
         // A write that changes nothing keeps its stamp.
         if stored.version() != record.version() {
-            self.compare_date(stored.json(), time, sent);
+            self.compare_date(stored.json(), time);
         }
         Ok(Some(self.expiries.evaluate(stored, time)))
     }
 
-    /// Learns how far `Date` is ahead of the server, from its response to a write that was `sent` then.
-    /// Returns whether the response allows that.
-    pub(crate) fn compare_date(
-        &self,
-        written: &Value,
-        time: ResponseTime,
-        sent: SystemTime,
-    ) -> bool {
-        let took = sent.elapsed().unwrap_or_default();
-        let Some(stamp) = Record::stamp_of(written) else { return false };
-        if self.expiries.compare_date(stamp, time, took) {
-            self.core.warn_about(&Finding::warning(
-                Check::DateHeader,
-                "the `Date` header is ahead of the API server's clock, so clients before lockkit \
-                 0.1.3 take over live locks",
-                "make the proxy pass the header on, or synchronize its clock",
-            ));
-        }
-        time.date.is_some()
+    /// See [`Expiries::compare_date`]. `written` is the response to a write.
+    pub(crate) fn compare_date(&self, written: &Value, time: ResponseTime) -> bool {
+        self.expiries.compare_date(Record::stamp_of(written), time)
     }
 
     /// Evaluates Leases that were read. If one seems to have expired, first compares `Date` in a dry
@@ -114,10 +98,9 @@ impl Leases {
         {
             let path = format!("{}/{}?dryRun=All", self.path, record.name());
             let freed = record.without_holder();
-            let sent = SystemTime::now();
             let response = self.client.call(Method::PUT, &path, Some(freed.json()), budget).await;
             match response {
-                Ok((body, time)) => is_compared = self.compare_date(&body, time, sent),
+                Ok((body, time)) => is_compared = self.compare_date(&body, time),
                 Err(error) => is_reader = error.code == Some(Code::Forbidden),
             }
         }

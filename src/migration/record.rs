@@ -4,14 +4,14 @@
 //! stores may migrate into one new store, whose watermarks therefore have a suffix:
 //!
 //! - `#LOCATION` is this migration's own copy.
-//! - `@ADDRESS` is the only copy that earlier versions know. Old stores that differ only in their
-//!   scheme or in a parameter such as `db` share it.
-//! - `=ADDRESS` is the highest value that was written to the shared copy and to an own copy. Only a
-//!   higher value in the shared copy can be an earlier version's record of this migration.
+//! - `@ADDRESS` is the only copy of a record that 0.1.1 has stored. Old stores that differ only in
+//!   their scheme or in a parameter such as `db` share it. This release never writes it.
+//! - `=ADDRESS` is the highest value that was written to an own copy. Only a higher value in the
+//!   shared copy can be a record of this migration, so a second migration does not adopt it again.
 //!
-//! A client raises the three in the order `#LOCATION`, `=ADDRESS`, `@ADDRESS`. It warns if it
-//! adopts the shared copy. It reads the record while it holds the key in both stores, and restores
-//! a missing copy before it issues a token.
+//! A client raises `#LOCATION` and then `=ADDRESS`. 0.1.5 finds the record in the former, and
+//! raises `@ADDRESS` after both. A client warns if it adopts the shared copy. It reads the record
+//! while it holds the key in both stores, and restores a missing copy before it issues a token.
 //!
 //! Both suffixes are 64-bit FNV-1a hashes of parts of the old store's URL, in 16 lower-case
 //! hexadecimal digits. `ADDRESS` covers the servers, the path, and the parameters `prefix`,
@@ -47,22 +47,24 @@ pub(super) struct Reading {
     pub(super) record: u64,
     /// Whether each store has it.
     pub(super) in_both: bool,
-    /// Whether every copy has it.
+    /// Whether the old store and the own copy have it.
     pub(super) is_complete: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Record {
-    /// The name in the old store. Without an origin, the new store uses it too.
+    /// The name in the old store.
     pub(super) name: Key,
-    suffixed: Option<Suffixed>,
+    /// The name in the new store.
+    own: Key,
+    legacy: Option<Legacy>,
     /// The highest record that this client has seen, in case both stores lose theirs.
     known: AtomicU64,
 }
 
+/// The names with which a record of 0.1.1 is adopted.
 #[derive(Debug)]
-struct Suffixed {
-    own: Key,
+struct Legacy {
     shared: Key,
     attributed: Key,
 }
@@ -71,18 +73,20 @@ type Clients<'a> = [&'a dyn DistributedLock; 2];
 
 impl Record {
     pub(super) fn new(id: Option<&str>, origin: Option<Origin>) -> Result<Self> {
-        let name = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
+        let base = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
         let key =
-            |suffix| Key::new(format!("{name}{suffix}")).map_err(|e| e.context("`migration_id`"));
-        let suffixed = match origin {
-            Some(Origin { address, location }) => Some(Suffixed {
-                own: key(format!("#{location:016x}"))?,
-                shared: key(format!("@{address:016x}"))?,
-                attributed: key(format!("={address:016x}"))?,
-            }),
-            None => None,
+            |suffix| Key::new(format!("{base}{suffix}")).map_err(|e| e.context("`migration_id`"));
+        let name = key(String::new())?;
+        let known = AtomicU64::new(0);
+        let Some(Origin { address, location }) = origin else {
+            return Ok(Self { own: name.clone(), name, legacy: None, known });
         };
-        Ok(Self { name: key(String::new())?, suffixed, known: AtomicU64::new(0) })
+
+        let legacy = Legacy {
+            shared: key(format!("@{address:016x}"))?,
+            attributed: key(format!("={address:016x}"))?,
+        };
+        Ok(Self { name, own: key(format!("#{location:016x}"))?, legacy: Some(legacy), known })
     }
 
     pub(super) fn known(&self) -> u64 {
@@ -91,45 +95,42 @@ impl Record {
 
     pub(super) async fn read(&self, [old_store, new_store]: Clients<'_>) -> Result<Reading> {
         let in_new = async {
-            let Some(names) = &self.suffixed else {
-                return new_store.watermark(&self.name).await.map(|own| (own, own));
-            };
-            tokio::try_join!(new_store.watermark(&names.own), new_store.watermark(&names.shared))
+            let own = new_store.watermark(&self.own);
+            let Some(legacy) = &self.legacy else { return Ok((own.await?, 0)) };
+            tokio::try_join!(own, new_store.watermark(&legacy.shared))
         };
         let (old, new) = tokio::join!(old_store.watermark(&self.name), in_new);
         let old = Side::Old.context(old)?;
         let (own, shared) = Side::New.context(new)?;
+
         let mut stored = old.max(own);
-        // This read must follow that of the shared copy, which is written last.
-        if let Some(names) = self.suffixed.as_ref().filter(|_| shared > stored.max(self.known()))
-            && shared > Side::New.context(new_store.watermark(&names.attributed).await)?
+        // This read must follow that of the shared copy, which 0.1.5 writes last.
+        if let Some(legacy) = &self.legacy
+            && shared > stored.max(self.known())
+            && shared > Side::New.context(new_store.watermark(&legacy.attributed).await)?
         {
             stored = shared;
             new_store.core().warn(ADOPTED);
         }
+
         let record = self.known.fetch_max(stored, Ordering::AcqRel).max(stored);
         Ok(Reading {
             record,
             in_both: old.min(own.max(shared)) >= record,
-            is_complete: old.min(own).min(shared) >= record,
+            is_complete: old.min(own) >= record,
         })
     }
 
-    /// Raises every copy.
+    /// Raises the copy in each store.
     pub(super) async fn write(
         &self,
         [old_store, new_store]: Clients<'_>,
         record: u64,
     ) -> Result<()> {
         let in_new = async {
-            let names = match &self.suffixed {
-                Some(names) => vec![&names.own, &names.attributed, &names.shared],
-                None => vec![&self.name],
-            };
-            for name in names {
-                new_store.raise_watermark(name, record).await?;
-            }
-            Ok(())
+            new_store.raise_watermark(&self.own, record).await?;
+            let Some(legacy) = &self.legacy else { return Ok(()) };
+            new_store.raise_watermark(&legacy.attributed, record).await
         };
         let (old, new) = tokio::join!(old_store.raise_watermark(&self.name, record), in_new);
         Side::Old.context(old).and(Side::New.context(new))

@@ -144,12 +144,25 @@ impl Databases {
         self.migration(query).check().await.unwrap().unwrap().store
     }
 
-    /// Leaves only the copy that earlier versions write to the new store.
-    async fn remove_own_copies(&self) {
-        for prefix in ["migration#", "migration="] {
-            let names: Vec<Key> = self.new_client.list_watermarks(prefix).await.unwrap();
-            assert_eq!(names.len(), 1);
-            self.new_client.remove_watermark(&names[0]).await.unwrap();
+    /// The name of the new store's only watermark that starts with `prefix`.
+    async fn only_watermark(&self, prefix: &str) -> Key {
+        let mut names = self.new_client.list_watermarks(prefix).await.unwrap();
+        assert_eq!(names.len(), 1);
+        names.remove(0)
+    }
+
+    /// Replaces the new store's copies with the one that 0.1.1 wrote.
+    async fn keep_only_the_shared_copy(&self) {
+        let store = &self.new_client;
+        assert_eq!(store.list_watermarks("migration@").await.unwrap(), []);
+        let own = self.only_watermark("migration#").await;
+        let attributed = self.only_watermark("migration=").await;
+
+        let shared = Key::new(attributed.as_str().replace('=', "@")).unwrap();
+        let record = store.watermark(&own).await.unwrap();
+        store.raise_watermark(&shared, record).await.unwrap();
+        for name in [own, attributed] {
+            store.remove_watermark(&name).await.unwrap();
         }
     }
 }
@@ -172,7 +185,7 @@ async fn the_record_of_an_earlier_version_keeps_its_phase() {
     for old_store_restarts in [false, true] {
         let stores = Databases::start();
         let offset = stores.migration("?db=1").cut_over().await.unwrap().unwrap().offset.get();
-        stores.remove_own_copies().await;
+        stores.keep_only_the_shared_copy().await;
         if old_store_restarts {
             stores.redis.command(&["FLUSHALL"]).unwrap();
         } else {

@@ -96,7 +96,7 @@ checks! {
     Collation = "collation", "collation", Unavailability;
     /// A pooler or proxy leaves room for renewals.
     Proxy = "proxy", "proxy", Unavailability;
-    /// The `Date` header is the API server's.
+    /// The API server's responses have a `Date` header.
     DateHeader = "date-header", "clock", Unavailability;
     /// The user has every permission, and the store has room.
     Permissions = "permissions", "permissions", Unavailability;

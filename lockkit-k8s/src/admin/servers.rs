@@ -44,7 +44,6 @@ pub(super) async fn ping(shared: &Shared, deadline: Deadline) -> Result<()> {
     ] {
         let is_read = method == Method::GET;
         let is_create = method == Method::POST;
-        let sent = SystemTime::now();
         let response = leases.client.call(method, &path, body, budget(deadline)).await;
         match unless_conflict(response) {
             // A Role for raw names may be limited to `resourceNames`.
@@ -52,7 +51,7 @@ pub(super) async fn ping(shared: &Shared, deadline: Deadline) -> Result<()> {
             // Held locks can still be renewed, inspected and released.
             Err(error) if error.code == Some(Code::OverQuota) => core.warn(error.message()),
             Ok(Some((created, time))) if is_create => {
-                leases.compare_date(&created, time, sent);
+                leases.compare_date(&created, time);
             }
             result => drop(result?),
         }

@@ -20,12 +20,6 @@ local function clear_writer_intent()
   end
 end
 
--- Redisson's read/write lock enters any hash that has no `mode` field. Its unlock then takes the
--- fencing token for a reader count and loops over it, which freezes the server.
-local function exclude_redisson()
-  redis.call('HSET', base, 'mode', 'write')
-end
-
 local function granted(fence)
   if fair then
     leave_queue()
@@ -85,8 +79,6 @@ if lock.kind == 'hash' and lock.live > 0 and owner ~= '' and lock.owner == owner
   redis.call('HINCRBY', base, 'o:' .. owner, 1)
   redis.call('HSET', base, 't:' .. token,
     digits(expires_at) .. ':' .. digits(lock.fence) .. ':' .. digits(now) .. ':' .. label)
-  -- The hash may come from a version that did not set the field.
-  exclude_redisson()
   lock.claims[token] = { expires = expires_at }
   update_hash_expiry(lock.claims)
   return granted(lock.fence)
@@ -199,7 +191,9 @@ if mode == 'x' then
     redis.call('HSET', base, 'f', digits(fence))
     redis.call('HSET', base, 't:' .. token,
       digits(expires_at) .. ':' .. digits(fence) .. ':' .. digits(now) .. ':' .. label)
-    exclude_redisson()
+    -- Redisson's read/write lock enters any hash that has no `mode` field. Its unlock then takes the
+    -- fencing token for a reader count and loops over it, which freezes the server.
+    redis.call('HSET', base, 'mode', 'write')
     redis.call('PEXPIRE', base, ttl)
   end
 else

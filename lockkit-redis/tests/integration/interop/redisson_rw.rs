@@ -33,8 +33,6 @@ async fn every_hash_is_write_locked_until_its_last_release() {
     for request in [long_lived("k"), long_lived("k").shared()] {
         let client = || client(&server, "prefix=&stored_reentrancy=true");
         let first = must_acquire(&client(), long_lived("k").owner("job")).await;
-        // Earlier versions do not write the field.
-        run_command(&server, &["HDEL", "k", "mode"]);
         let second = must_acquire(&client(), request.owner("job")).await;
         first.release().await.unwrap();
         assert_write_locked(&server);
