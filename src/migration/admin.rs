@@ -115,7 +115,9 @@ impl Stores {
         }
         Ok(preferred.or(other).map(|mut holder| {
             holder.fence = fence;
-            holder.waiting = holder.waiting.filter(|_| self.capabilities.fair);
+            if !self.capabilities.fair {
+                holder.waiting = None;
+            }
             holder
         }))
     }

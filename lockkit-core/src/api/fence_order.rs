@@ -50,7 +50,11 @@ impl FenceFloor {
     /// Warns if the fencing token of `guard` is too low, and otherwise records it.
     pub(super) fn check(self, guard: &Guard) {
         // A re-entry returns a guard of the owner's first claim.
-        let Some(fence) = guard.fence().filter(|_| guard.token() == self.token) else { return };
+        if guard.token() != self.token {
+            return;
+        }
+        let Some(fence) = guard.fence() else { return };
+
         self.core.spawn_offset_check();
         if self.floor.is_some_and(|floor| fence <= floor) {
             return self.core.warn_about(&Finding::warning(Check::TokenSequence, CAUSE, REMEDY));

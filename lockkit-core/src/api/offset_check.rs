@@ -56,10 +56,11 @@ impl Core {
     #[doc(hidden)]
     pub async fn check_fence_offset(&self) {
         let check = &self.0.offset_check;
-        let client = check.client.get().and_then(Weak::upgrade);
-        let Some(client) = client.filter(|_| check.is_due.swap(false, Ordering::AcqRel)) else {
+        let Some(client) = check.client.get().and_then(Weak::upgrade) else { return };
+        if !check.is_due.swap(false, Ordering::AcqRel) {
             return;
-        };
+        }
+
         // Locking needs no access to watermarks, so other errors are not reported.
         if compare_offset(&*client).await.is_err_and(|error| error.is_retryable()) {
             check.is_due.store(true, Ordering::Release);

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
+use std::task::Waker;
 use std::time::Duration;
 
 use super::claim::State;
@@ -56,25 +57,15 @@ impl LiveClaim {
         self.sync_session(&mut state, now);
         let deadline_shrank = self.publish_deadline(&state);
         self.sync_queue(&mut state, now);
-        // A later disruption finds this claim among the holders in its queue.
-        if let Some(at) = self.client.disrupted_at() {
-            state.machine.verify(now, at);
-        }
+        self.sync_disruption(&mut state, now);
         state.leave_outdated_slot(now);
         let deferred = self.apply_ordered_effects(&mut state);
         let needs_task = self.sync_background(&mut state, now);
 
         // The rest can run application or backend code, so it happens after unlocking.
-        let State { machine, caller, reentry, cleanup, campaign, handoff_at, .. } = &mut *state;
-        let status = machine.status();
-        let caller_waits =
-            machine.is_undecided() || (handoff_at.is_some() && !machine.can_collect());
-        let caller = caller.take_if(|_| !caller_waits);
-        let reentry = reentry.take_if(|_| !machine.has_reentry());
-        let cleanup = cleanup.take_if(|_| !delays_close(status));
-        let is_candidate =
-            matches!(status, Status::New | Status::Attempting | Status::Waiting | Status::Granted);
-        let campaign = campaign.take_if(|_| !is_candidate);
+        let status = state.machine.status();
+        let caller = state.take_ready_caller();
+        let unused = state.take_unused_handles(status);
         let is_watched = state.is_watched;
         let woken = std::mem::take(&mut state.woken);
         drop(state);
@@ -83,11 +74,7 @@ impl LiveClaim {
         if is_watched && deadline_shrank {
             notify_all(&self.changed);
         }
-        if status == Status::Finished
-            && (delays_close(old_status) || old_status == Status::Sweeping)
-        {
-            self.drop_contender();
-        }
+        self.sync_contender(old_status, status);
         deferred.into_iter().for_each(|effect| self.apply_deferred(effect));
         if needs_task {
             self.client.scheduler.spawn(task::run(Arc::clone(self)));
@@ -95,7 +82,7 @@ impl LiveClaim {
         for other in woken.iter().filter_map(Weak::upgrade) {
             other.wake_task.notify_one();
         }
-        drop((reentry, cleanup, campaign));
+        drop(unused);
         wake(caller);
         if is_watched && status != old_status {
             notify_all(&self.changed);
@@ -118,6 +105,23 @@ impl LiveClaim {
     fn publish_deadline(&self, state: &State) -> bool {
         let deadline = state.machine.deadline().map_or(0, BootInstant::as_nanos);
         deadline < self.deadline.swap(deadline, Ordering::AcqRel)
+    }
+
+    /// Lets the machine verify its lease after the client's latest disruption. It follows `sync_queue`,
+    /// so that a later disruption finds this claim among the holders in its queue.
+    fn sync_disruption(&self, state: &mut State, now: BootInstant) {
+        if let Some(at) = self.client.disrupted_at() {
+            state.machine.verify(now, at);
+        }
+    }
+
+    /// Drops the contender when its release has finished.
+    fn sync_contender(&self, old_status: Status, status: Status) {
+        if status == Status::Finished
+            && (delays_close(old_status) || old_status == Status::Sweeping)
+        {
+            self.drop_contender();
+        }
     }
 
     /// Applies the effects that must happen under the mutex to stay in order with later updates.
@@ -169,15 +173,21 @@ impl LiveClaim {
         if background::running().is_none() {
             return false;
         }
-        let status = state.machine.status();
-        let request_at = state.machine.next_request_at();
-        if delays_close(status) {
+        if delays_close(state.machine.status()) {
             state.cleanup.get_or_insert_with(|| self.client.cleanups.begin());
         }
         if state.is_being_polled() {
             return false;
         }
 
+        let request_at = state.machine.next_request_at();
+        let needs_task = self.sync_task(state, now, request_at);
+        self.sync_timer(state, now, request_at);
+        needs_task
+    }
+
+    /// Wakes the background task if it has work or must end. Returns `true` if it must be spawned.
+    fn sync_task(&self, state: &mut State, now: BootInstant, request_at: BootInstant) -> bool {
         let is_due = request_at <= now && state.queued.is_none();
         let has_request = is_due || (state.parked.is_some() && state.handoff_at.is_none());
         if state.task_running && (has_request || !state.task_listens()) {
@@ -185,7 +195,11 @@ impl LiveClaim {
         }
         let needs_task = !state.task_running && (has_request || state.task_listens());
         state.task_running |= needs_task;
+        needs_task
+    }
 
+    /// Sets the timer to the next timeout, hand-off or request.
+    fn sync_timer(self: &Arc<Self>, state: &State, now: BootInstant, request_at: BootInstant) {
         let times = [state.handoff_at, Some(request_at).filter(|at| *at > now)];
         let at = times.into_iter().flatten().fold(state.machine.next_timeout(), Ord::min);
         if at == BootInstant::FAR_FUTURE {
@@ -193,7 +207,27 @@ impl LiveClaim {
         } else {
             self.client.scheduler.schedule(self, at);
         }
-        needs_task
+    }
+}
+
+impl State {
+    /// Takes the caller's waker, unless the caller is still waiting for a result.
+    fn take_ready_caller(&mut self) -> Option<Waker> {
+        let polls_request = self.handoff_at.is_some();
+        if self.machine.is_undecided() || (polls_request && !self.machine.can_collect()) {
+            return None;
+        }
+        self.caller.take()
+    }
+
+    /// Takes the handles that the claim no longer needs, so that they are dropped outside its mutex.
+    fn take_unused_handles(&mut self, status: Status) -> impl Sized + use<> {
+        let is_candidate =
+            matches!(status, Status::New | Status::Attempting | Status::Waiting | Status::Granted);
+        let reentry = if self.machine.has_reentry() { None } else { self.reentry.take() };
+        let cleanup = if delays_close(status) { None } else { self.cleanup.take() };
+        let campaign = if is_candidate { None } else { self.campaign.take() };
+        (reentry, cleanup, campaign)
     }
 }
 

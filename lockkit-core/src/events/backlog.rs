@@ -85,9 +85,12 @@ impl Backlog {
     /// The events in order, followed by [`EventKind::EventsDropped`] if any were dropped.
     pub(super) fn into_events(self) -> impl Iterator<Item = (Event, Option<CallerSpan>)> {
         let count = self.dropped;
-        let report = self.entries.values().next().filter(|_| count > 0).map(|(first, _)| {
-            (Event::new(first.backend, None, EventKind::EventsDropped { count }), None)
-        });
+        let report = match self.entries.values().next() {
+            Some((first, _)) if count > 0 => {
+                Some((Event::new(first.backend, None, EventKind::EventsDropped { count }), None))
+            }
+            _ => None,
+        };
         self.entries.into_values().chain(report)
     }
 }

@@ -128,8 +128,10 @@ impl AttemptHistory {
     }
 
     pub(super) fn not_acquired(&self, now: BootInstant, options: &Options) -> Error {
-        if let Some(failure) = self.other_limit.clone().filter(|_| self.last_error.is_none()) {
-            return Error::Configuration(failure);
+        if let Some(failure) = &self.other_limit
+            && self.last_error.is_none()
+        {
+            return Error::Configuration(failure.clone());
         }
         Error::NotAcquired(Box::new(NotAcquired {
             waited: self.elapsed(now),

@@ -31,6 +31,6 @@ impl InDoubtRequests {
     /// and is therefore no longer pending.
     pub(super) fn unresolved_since(&self, found: bool) -> Option<BootInstant> {
         let resolved = u32::from(found && !self.granted);
-        self.last_failure.filter(|_| self.count > resolved)
+        if self.count > resolved { self.last_failure } else { None }
     }
 }

@@ -26,7 +26,7 @@ impl CallerRuntime {
 
     /// The runtime for a request that starts now. `None` selects the background runtime.
     pub fn for_request(&self) -> Option<&Handle> {
-        self.0.as_ref().filter(|_| !on_background_runtime())
+        if on_background_runtime() { None } else { self.0.as_ref() }
     }
 }
 

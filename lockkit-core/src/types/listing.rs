@@ -25,7 +25,7 @@ impl Page {
     /// held. If it has `limit` entries, the page gets a cursor because more may follow.
     pub fn in_order(scanned: Vec<(String, bool)>, limit: usize) -> Self {
         // Appending a zero byte gives the smallest name after the last one.
-        let last = scanned.last().filter(|_| scanned.len() >= limit);
+        let last = if scanned.len() >= limit { scanned.last() } else { None };
         let next = last.map(|(name, _)| Cursor::new([name.as_bytes(), &[0]].concat()));
         let held = scanned.into_iter().filter(|(_, held)| *held);
         // Names that are not valid keys were written by another application.

@@ -77,8 +77,8 @@ impl Login {
         connect_timeout: Duration,
         warn: impl FnOnce(String),
     ) -> Result<Credentials> {
-        let Some(source) = provider.filter(|_| !self.ignores_provider).or(self.file.as_deref())
-        else {
+        let provider = if self.ignores_provider { None } else { provider };
+        let Some(source) = provider.or(self.file.as_deref()) else {
             return Ok(self.fixed.clone());
         };
         let Credentials { username, password } = source.get(connect_timeout, warn).await?;

@@ -40,7 +40,7 @@ where
     match result {
         // The error describes the whole pool, whichever key was the last to fail.
         Err(Error::NotAcquired(last)) => Err(Error::NotAcquired(Box::new(NotAcquired {
-            holder: last.holder.filter(|_| pool.requests.len() == 1),
+            holder: if pool.requests.len() == 1 { last.holder } else { None },
             held_by_this_client: core.client().queues.is_held(&pool.name),
             key: pool.name,
             other_keys: pool.requests.len() - 1,

@@ -37,9 +37,19 @@ pub(super) struct Begun {
 /// When a failed request for the record is repeated. Each may take up to a TTL.
 #[derive(Debug, Clone, Copy)]
 enum Retry<'a> {
+    /// For a request on which the outcome does not depend, or that a later step repeats.
     Never,
+    /// While another caller holds the key.
     Always,
+    /// While this call holds it.
     WhileHeld(&'a Guard),
+}
+
+/// The result of [`Call::acquire`].
+enum Acquisition {
+    Locked(Guard),
+    /// The key was held, and the job no longer needs this call.
+    Unneeded(Decision),
 }
 
 /// One call of `once_per` or `on_schedule`.
@@ -83,68 +93,63 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
 
     /// Locks the key and records an attempt if the job is due. Reports any other outcome.
     pub(super) async fn begin(mut self) -> Result<Begun> {
-        let result = self.lock_if_due().await;
+        let result = self.start_or_skip().await;
         report::check_clocks(self.core(), &self.names.key, &self.record);
-        let outcome = match &result {
-            Ok((_, Some(_))) => None,
-            Ok((decision, None)) => Some(CallResult::Skipped(decision.outcome)),
-            Err(_) => Some(CallResult::NotStarted),
-        };
-        if let Some(outcome) = outcome {
-            let times = JobTimes::of(self.timetable, &self.record);
-            report::outcome(self.core(), &self.names.key, outcome, times);
+        let begun = result.inspect_err(|_| self.report(CallResult::NotStarted))?;
+
+        if begun.run.is_none() {
+            self.report(CallResult::Skipped(begun.decision.outcome));
         }
-        let (decision, run) = result?;
-        if decision.slot.zones_differ {
+        if begun.decision.slot.zones_differ {
             report::zones_differ(self.core(), &self.names.key);
         }
-        Ok(Begun { decision, record: self.record, run })
+        Ok(begun)
     }
 
-    async fn lock_if_due(&mut self) -> Result<(Decision, Option<JobRun>)> {
-        // A caller that comes too late must not lock the key, or others would find the job running.
-        let mut skip = match self.read_unlocked().await {
-            Ok(decision) => Some(decision).filter(|decision| decision.outcome != Outcome::Due),
+    async fn start_or_skip(&mut self) -> Result<Begun> {
+        if let Some(decision) = self.decide_without_lock().await? {
+            return self.skip(decision).await;
+        }
+        let guard = match self.acquire().await? {
+            Acquisition::Locked(guard) => guard,
+            Acquisition::Unneeded(decision) => return self.skip(decision).await,
+        };
+
+        // Only this read is conclusive, because a run records its end before its release.
+        let decision = self.read(Retry::WhileHeld(&guard), None).await?;
+        if decision.outcome == Outcome::Due {
+            return self.start(guard, decision).await;
+        }
+        // A failed release is retried in the background.
+        let _ = guard.release().await;
+        self.skip(decision).await
+    }
+
+    /// Returns the decision if the record alone shows that the job needs no run. Such a caller must not
+    /// lock the key, or others would find the job running. A slow store gets only `op_timeout`.
+    async fn decide_without_lock(&mut self) -> Result<Option<Decision>> {
+        let read_once = async {
+            self.record = Record::read(self.lock, &self.names).await?;
+            self.decide(Retry::Never, None).await
+        };
+        let decision = match read_once.await {
             // The acquire retries an unavailable store until its timeout.
-            Err(Error::Unavailable(_)) => None,
-            Err(error) => return Err(error),
+            Err(Error::Unavailable(_)) => return Ok(None),
+            decision => decision?,
         };
-        if skip.is_some_and(|skip| skip.outcome == Outcome::TooLate && skip.slot.may_have_started) {
+
+        match decision.outcome {
+            Outcome::Due => Ok(None),
             // A run that started in time may still hold the key, but there is nothing to wait for.
-            self.request.wait = Some(Wait::Within(Duration::ZERO));
-            skip = None;
+            Outcome::TooLate if decision.slot.may_have_started => {
+                self.request.wait = Some(Wait::Within(Duration::ZERO));
+                Ok(None)
+            }
+            _ => Ok(Some(decision)),
         }
-        let decision = match skip {
-            Some(decision) => decision,
-            None => match self.acquire().await? {
-                Err(decision) => decision,
-                Ok(guard) => {
-                    // Only this read is conclusive, because a run records its end before its release.
-                    let decision = self.read(Retry::WhileHeld(&guard), None).await?;
-                    if decision.outcome == Outcome::Due {
-                        return Ok((decision, Some(self.start(guard, &decision).await?)));
-                    }
-                    // A failed release is retried in the background.
-                    let _ = guard.release().await;
-                    decision
-                }
-            },
-        };
-        self.finish_without_run(&decision).await;
-        if decision.outcome == Outcome::FirstSeen
-            && let Some(loss) = &self.data_loss
-        {
-            return Err(lost_record_error(&self.names.key, decision.slot.at, loss));
-        }
-        Ok((decision, None))
     }
 
-    /// Like [`read`](Self::read), but a slow store gets only `op_timeout`.
-    async fn read_unlocked(&mut self) -> Result<Decision> {
-        self.record = Record::read(self.lock, &self.names).await?;
-        self.decide(Retry::Never, None).await
-    }
-
+    /// Reads the record and decides about it.
     async fn read(&mut self, retry: Retry<'_>, holder: Option<Occupant>) -> Result<Decision> {
         self.record = match Record::read(self.lock, &self.names).await {
             Err(error) if error.is_retryable() => self.read_with_retries(retry).await?,
@@ -191,7 +196,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     }
 
     /// Acquires the key, or returns why that is no longer needed.
-    async fn acquire(&mut self) -> Result<Result<Guard, Decision>> {
+    async fn acquire(&mut self) -> Result<Acquisition> {
         let scheduler = self.lock.core().scheduler();
         let mut request = self.request.clone();
         let mut backoff = Backoff::exponential(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
@@ -201,20 +206,23 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             let acquire = || self.lock.acquire_with(request.clone());
             let busy = match self.core().outlast_grace_periods(acquire).await {
                 Err(error) if error.is_busy() => error,
-                acquired => return acquired.map(Ok),
+                acquired => return acquired.map(Acquisition::Locked),
             };
+
             let observe = || holder::observe(self.lock, &self.names.key, request.outlasts_close);
             let sent = scheduler.now();
             let holder = self.retry(Retry::Always, observe).await?;
             let received = scheduler.now();
             let occupant = holder.as_ref().map(|holder| holder.occupant);
             let decision = self.read(Retry::Always, occupant).await?;
+
             match (decision.outcome, holder) {
+                // The holder has recorded no attempt, but may be about to.
                 (Outcome::Due, _) => {
                     let (since, checks) = unexplained.get_or_insert((received, 0));
                     *checks += 1;
                     if *checks >= MIN_CHECKS && scheduler.now() >= *since + START_TIMEOUT {
-                        self.finish_without_run(&decision).await;
+                        self.record_skip(&decision).await;
                         return Err(busy);
                     }
                 }
@@ -222,45 +230,38 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
                     let watch =
                         watch.get_or_insert_with(|| RenewalWatch::new(&holder, received, self.ttl));
                     if watch.shows_life(&holder, sent) {
-                        return Ok(Err(decision));
+                        return Ok(Acquisition::Unneeded(decision));
                     }
                     unexplained = None;
                 }
-                _ => return Ok(Err(decision)),
+                _ => return Ok(Acquisition::Unneeded(decision)),
             }
+
             scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
             // Unlike a short timeout, a try gives a slow store the time to respond.
             request = request.timeout(Duration::ZERO);
         }
     }
 
-    /// Writes every watermark that the end of the run needs, so that work whose success could not be
-    /// recorded does not start.
-    async fn start(&mut self, guard: Guard, decision: &Decision) -> Result<JobRun> {
+    /// Records the start of a run. The order of the steps is the reverse of [`Record::watermarks`].
+    async fn start(&mut self, guard: Guard, decision: Decision) -> Result<Begun> {
         let slot = &decision.slot;
         let held = Retry::WhileHeld(&guard);
-        self.raise(held, &self.names.origin, slot.origin).await?;
-        self.record.origin = slot.origin;
-        if self.record.success == 0 {
-            self.raise(held, &self.names.success, 0).await?;
-        }
         let attempt = Attempt::after(self.record.attempt, decision.now.max(slot.at), guard.token());
-        let has_failed = |last: Attempt| last.start >= slot.opens && !last.has_succeeded();
-        if self.record.attempt.is_some_and(has_failed) {
-            // The run does not need this watermark, so a full store must not prevent the retry.
-            let _ = self.raise(Retry::Never, &self.names.retry, attempt.start).await;
-        }
-        self.raise(held, &self.names.attempt, attempt.encode()).await?;
-        self.select(held).await?;
-        self.mark_handled(held, slot.at, false).await?;
+
+        self.prepare_success(held, slot).await?;
+        self.record_attempt(held, slot, attempt).await?;
+        self.record_timetable(held).await?;
+        self.record_handled(held, slot.at, false).await?;
         if let Some(started) = &self.names.started {
             self.raise(held, started, slot.at).await?;
         }
+
         if let Some((first, count)) = self.timetable.missed(&self.record, slot) {
             report::skipped(self.core(), &self.names.key, first, count);
         }
         guard.ensure_held()?;
-        Ok(JobRun {
+        let run = JobRun {
             guard: ReleaseOnDrop(Arc::new(guard)),
             core: self.core().clone(),
             names: self.names.clone(),
@@ -270,11 +271,33 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             after_success: JobTimes { last_success: slot.at, next_due: Some(slot.next) },
             after_failure: JobTimes::of(self.timetable, &self.record),
             is_reported: AtomicBool::new(false),
-        })
+        };
+        Ok(Begun { decision, record: self.record, run: Some(run) })
+    }
+
+    /// Writes the watermarks that a success needs, so that work whose success could not be recorded does
+    /// not start.
+    async fn prepare_success(&mut self, retry: Retry<'_>, slot: &Slot) -> Result<()> {
+        self.raise(retry, &self.names.origin, slot.origin).await?;
+        self.record.origin = slot.origin;
+        if self.record.success == 0 {
+            self.raise(retry, &self.names.success, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Also records whether `attempt` repeats a failed one.
+    async fn record_attempt(&self, retry: Retry<'_>, slot: &Slot, attempt: Attempt) -> Result<()> {
+        let has_failed = |last: Attempt| last.start >= slot.opens && !last.has_succeeded();
+        if self.record.attempt.is_some_and(has_failed) {
+            // The run does not need this watermark, so a full store must not prevent the retry.
+            let _ = self.raise(Retry::Never, &self.names.retry, attempt.start).await;
+        }
+        self.raise(retry, &self.names.attempt, attempt.encode()).await
     }
 
     /// Records the timetable of this call, and warns if several keep replacing each other.
-    async fn select(&self, retry: Retry<'_>) -> Result<()> {
+    async fn record_timetable(&self, retry: Retry<'_>) -> Result<()> {
         let previous = self.record.selection;
         let id = self.timetable.id();
         let is_selected = previous.is_some_and(|previous| previous.timetable == id);
@@ -294,17 +317,29 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         self.raise(retry, &self.names.selection, selection.encode()).await
     }
 
-    async fn mark_handled(&self, retry: Retry<'_>, at: u64, is_too_late: bool) -> Result<()> {
+    /// Records that the occurrence `at` has started or is skipped.
+    async fn record_handled(&self, retry: Retry<'_>, at: u64, is_too_late: bool) -> Result<()> {
         let Some(name) = &self.names.handled else { return Ok(()) };
         let handled = Handled { at, is_too_late, timetable: self.timetable.id() };
         self.raise(retry, name, handled.encode()).await
     }
 
+    /// Ends the call without a run. It fails if the schedule may only appear to be new.
+    async fn skip(&self, decision: Decision) -> Result<Begun> {
+        self.record_skip(&decision).await;
+        if decision.outcome == Outcome::FirstSeen
+            && let Some(loss) = &self.data_loss
+        {
+            return Err(lost_record_error(&self.names.key, decision.slot.at, loss));
+        }
+        Ok(Begun { decision, record: self.record, run: None })
+    }
+
     /// Records and reports what a call has found. Its outcome does not depend on these writes, and the
     /// next call repeats any that fail.
-    async fn finish_without_run(&self, decision: &Decision) {
+    async fn record_skip(&self, decision: &Decision) {
         let slot = &decision.slot;
-        let _ = self.select(Retry::Never).await;
+        let _ = self.record_timetable(Retry::Never).await;
         if decision.outcome == Outcome::FirstSeen && self.is_first {
             report::skipped(self.core(), &self.names.key, slot.at, 1);
         }
@@ -312,9 +347,14 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             && self.record.handled.is_none_or(|last| (last.at, last.is_too_late) < (slot.at, true))
         {
             let (first, missed) = self.timetable.missed(&self.record, slot).unwrap_or((slot.at, 0));
-            let _ = self.mark_handled(Retry::Never, slot.at, true).await;
+            let _ = self.record_handled(Retry::Never, slot.at, true).await;
             report::skipped(self.core(), &self.names.key, first, missed + 1);
         }
+    }
+
+    fn report(&self, result: CallResult) {
+        let times = JobTimes::of(self.timetable, &self.record);
+        report::outcome(self.core(), &self.names.key, result, times);
     }
 
     async fn raise(&self, retry: Retry<'_>, name: &Key, value: u64) -> Result<()> {

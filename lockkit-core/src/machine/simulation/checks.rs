@@ -103,7 +103,7 @@ impl Client {
 
     /// The end of `min_hold`, if it applies.
     fn kept_until(&self) -> BootInstant {
-        let acquired_at = self.observed.acquired_at.filter(|_| !self.observed.lost);
+        let acquired_at = if self.observed.lost { None } else { self.observed.acquired_at };
         acquired_at.map_or(START, |at| at + self.script.options.min_hold)
     }
 

@@ -68,7 +68,7 @@ fn run_steps(claims: &[Claim], steps: &[Step], allowed: impl Fn(&[Mode]) -> bool
                     held,
                     "only a held claim can be renewed"
                 );
-                if let Some((until, _)) = leases[client].as_mut().filter(|_| held) {
+                if held && let Some((until, _)) = &mut leases[client] {
                     *until = now + TTL;
                 }
             }
