@@ -118,7 +118,10 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "FACTOR", value_parser = parse_factor)]
     pub(crate) max_slowdown: Option<f64>,
 
-    /// Fail if a service is not in the baseline, or a --fault was not tested.
+    /// Fail if a service is not in the baseline, or its faults were not tested.
+    ///
+    /// Each --fault must be tested. --faults must test a process fault, and a network fault unless
+    /// the store is a local file.
     #[arg(long)]
     pub(crate) strict: bool,
 

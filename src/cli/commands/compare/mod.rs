@@ -81,6 +81,7 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
     let mut failures = slowdowns(&args, &comparisons);
     if args.strict {
         failures.extend(scope::gaps(baseline, &report));
+        failures.extend(report.services.iter().filter_map(|each| faults::gap(&faults, each)));
     }
     if exit.code == 0 && !failures.is_empty() {
         exit = Exit::new(exit::REGRESSION, failures.join("; "));

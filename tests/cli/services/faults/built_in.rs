@@ -19,7 +19,7 @@ fn target_and_rival(trial: &Value) -> (&Value, &Value) {
 #[test]
 fn redis_survives_client_side_faults() {
     let redis = SharedRedis::start();
-    let run = Run::expect(0, TTL, &["--faults", &redis.url]);
+    let run = Run::expect(0, TTL, &["--strict", "--faults", &redis.url]);
     for fault in ["kill", "pause", "partition"] {
         // The rival has to wait for the lease of a holder that cannot release its lock.
         let trial = run.survived(fault);

@@ -10,8 +10,11 @@ use crate::sandbox::Sandbox;
 /// These tests do not depend on a holder keeping its lock.
 const TTL: &str = "1s";
 
-fn assert_no_network_faults(url: &str, reason: &str) {
-    let run = Run::expect(0, TTL, &["--faults", url]);
+fn assert_no_network_faults(code: i32, flags: &[&str], url: &str, reason: &str) {
+    let run = Run::expect(code, TTL, &[flags, &["--faults", url]].concat());
+    let stderr = &run.output.stderr;
+    assert_eq!(stderr.contains("no network fault was tested"), code == 1, "{stderr}");
+
     let is_file = url.starts_with("sqlite:");
     for fault in ["partition", "reset", "slow"] {
         run.assert_not_tested(0, fault, reason);
@@ -25,14 +28,14 @@ fn assert_no_network_faults(url: &str, reason: &str) {
 
 #[test]
 fn sqlite_has_no_network() {
-    assert_no_network_faults("sqlite:locks.db", "a local file");
+    assert_no_network_faults(0, &["--strict"], "sqlite:locks.db", "a local file");
 }
 
 #[test]
 fn sentinel_clients_bypass_the_proxy() {
     let group = Sentinels::builder().replicas(1).start().unwrap();
     let url = format!("redis+sentinel://{}/{}", group.hosts(), group.name());
-    assert_no_network_faults(&url, "bypasses the proxy");
+    assert_no_network_faults(0, &[], &url, "bypasses the proxy");
 }
 
 #[test]
@@ -58,5 +61,5 @@ fn a_certificate_does_not_name_the_proxy() {
     })
     .unwrap();
     let url = format!("rediss://{HOST}:{port}?tls_ca={certificate}");
-    assert_no_network_faults(&url, "certificate");
+    assert_no_network_faults(1, &["--strict"], &url, "certificate");
 }

@@ -19,7 +19,7 @@ use super::args::{CompareArgs, MAX_FAULT_TTL};
 use super::candidate::Candidate;
 use super::fault_report::{Outcome, Trial};
 use super::measure::progress_bar;
-use super::report::Report;
+use super::report::{Report, Service};
 use crate::cli::output::exit::Exit;
 use crate::cli::output::{escaped, stderr};
 use crate::cli::process::signals::Signals;
@@ -121,6 +121,23 @@ pub(super) async fn run(
     // A signal may have arrived during the last clean-up.
     let late = || signals.try_receive().map(|late| Exit::signal(late.signal, "injecting faults"));
     interruption.or_else(late)
+}
+
+/// Returns why `--strict` fails `service`, if none of the built-in network faults was tested, or none
+/// of the others. One untested fault is tolerated, because a stall of the machine can spoil it.
+pub(super) fn gap(faults: &[Fault], service: &Service) -> Option<String> {
+    for (kind, is_network) in [("network", true), ("process", false)] {
+        let is_of_kind = |fault: &&Fault| !fault.is_command() && fault.is_network() == is_network;
+        let trials = faults.iter().filter(is_of_kind).filter_map(|f| service.trial(f.name()));
+        let mut applicable = trials.filter(|trial| !trial.not_applicable);
+
+        if let Some(Trial { outcome: Outcome::NotTested { reason }, .. }) = applicable.next()
+            && applicable.all(|trial| trial.observed().is_none())
+        {
+            return Some(format!("{}: no {kind} fault was tested: {reason}", service.name));
+        }
+    }
+    None
 }
 
 /// The built-in faults scale with the TTL, so they need not wait for a long one.

@@ -8,7 +8,7 @@ use lockkit_measure::proxy::{Policy, Proxy, Toward};
 
 use super::fault::Fault;
 use super::holder::request;
-use crate::backend::url::{Address, Authority};
+use crate::backend::url::{Address, Authority, ConnectUrl};
 use crate::cli::output::stderr;
 use crate::connect::registry;
 use crate::{LockExt, migration};
@@ -17,6 +17,8 @@ use crate::{LockExt, migration};
 /// select another server.
 const HOST_PARAMETERS: [&str; 6] =
     ["host", "hostaddr", "port", "socket", "unix_socket", "socketPath"];
+
+const NO_HOSTS: &str = "the URL lists no TCP hosts and ports that a proxy can replace";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,14 +34,13 @@ struct UrlTemplate {
 
 impl UrlTemplate {
     fn parse(text: &str) -> Result<Self, String> {
-        const NO_HOSTS: &str = "the URL lists no TCP hosts that a proxy can replace";
         if matches!(migration::url::split(text), Ok(Some(_))) {
             return Err(
                 "a migration identifies its stores by address, which a proxy changes".into()
             );
         }
         let (mut url, backend) = registry::parse(text).ok_or(NO_HOSTS)?;
-        let port = (backend.default_port)(url.scheme()).ok_or(NO_HOSTS)?;
+        let hosts = hosts(&url, (backend.default_port)(url.scheme()));
         let params = url.params_mut();
         if let Some(name) = HOST_PARAMETERS.iter().find(|n| params.text_or_empty(n).is_some()) {
             return Err(format!("the URL parameter `{name}` would bypass the proxy"));
@@ -47,8 +48,7 @@ impl UrlTemplate {
         if url.scheme().starts_with("postgres") && std::env::var_os("PGHOSTADDR").is_some() {
             return Err("the environment variable `PGHOSTADDR` would bypass the proxy".into());
         }
-        let authority = Authority::with_folders(&url).map_err(|_| NO_HOSTS)?;
-        let hosts = authority.addresses(port).map_err(|_| NO_HOSTS)?;
+        let hosts = hosts.ok_or(NO_HOSTS)?;
         let start = text.find("//").ok_or(NO_HOSTS)? + 2;
         let end = text[start..].find(['/', '?', '#']).map_or(text.len(), |end| start + end);
         let start = text[..end].rfind('@').map_or(start, |at| at + 1);
@@ -64,6 +64,15 @@ impl UrlTemplate {
         });
         format!("{}{}{}", self.before, hosts.collect::<Vec<_>>().join(","), self.after)
     }
+}
+
+/// Returns the TCP hosts of `url`, unless the port of one is unknown.
+fn hosts(url: &ConnectUrl, default_port: Option<u16>) -> Option<Vec<Address>> {
+    const UNKNOWN_PORT: u16 = 0;
+
+    let authority = Authority::with_folders(url).ok()?;
+    let hosts = authority.addresses(default_port.unwrap_or(UNKNOWN_PORT)).ok()?;
+    if hosts.iter().any(|host| host.port == UNKNOWN_PORT) { None } else { Some(hosts) }
 }
 
 /// Returns the reason if `fault` cannot happen to the store at `url`.
@@ -184,6 +193,17 @@ mod tests {
             assert_eq!(found.join(" "), hosts);
             assert_eq!(template.with_ports(1..), expected);
         }
+    }
+
+    #[test]
+    fn each_host_needs_a_port_or_a_default() {
+        let ports = |url, default_port| {
+            let hosts = hosts(&ConnectUrl::parse(url).unwrap(), default_port)?;
+            Some(hosts.iter().map(|host| host.port).collect::<Vec<_>>())
+        };
+        assert_eq!(ports("other://a:1,b:2", None), Some(vec![1, 2]));
+        assert_eq!(ports("other://a:1,b", Some(3)), Some(vec![1, 3]));
+        assert_eq!(ports("other://a:1,b", None), None);
     }
 
     #[test]
