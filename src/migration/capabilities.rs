@@ -27,6 +27,7 @@ pub(super) fn common(old: &Capabilities, new: &Capabilities) -> Capabilities {
     common.stored_reentrancy = old.stored_reentrancy && new.stored_reentrancy;
     common.inspection = old.inspection && new.inspection;
     common.forced_release = old.forced_release && new.forced_release;
+    common.linger = old.linger && new.linger;
     common.detach = old.detach && new.detach;
     common.distributed = old.distributed && new.distributed;
     common.push = old.push && new.push;

@@ -33,6 +33,8 @@ pub enum Requirement {
     ForcedRelease,
     /// Leases that expire after a TTL.
     Expires,
+    /// Claims that stay in the store for `min_hold` after the process has exited.
+    Linger,
     /// Thousands of concurrent claims, which rules out one connection per claim.
     ManyClaims,
     /// Release notifications.
@@ -78,7 +80,10 @@ impl Requirement {
                 Ok(()) => Capability::Push,
                 Err(why) => return Some(why.to_owned()),
             },
-            Self::Expires => {
+            Self::Linger if capabilities.lease == LeaseKind::Expires => {
+                return (!capabilities.linger).then(|| "no `linger`".to_owned());
+            }
+            Self::Expires | Self::Linger => {
                 return (capabilities.lease != LeaseKind::Expires)
                     .then(|| "no expiring leases".to_owned());
             }

@@ -18,7 +18,7 @@ use crate::fixture::check::{
     must_try_acquire, release, sleep_until,
 };
 use crate::fixture::contender::{
-    REQUEST_TIMEOUT, contend, earliest_end, expect_busy, expect_grant, send_release,
+    REQUEST_TIMEOUT, contend, earliest_end, expect_busy, expect_grant, expect_linger, send_release,
 };
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::polls::{Polled, poll_times};
@@ -41,7 +41,7 @@ case_group! { "contender";
     abandoned_claim_expires(modes) [Expires];
     release_is_correct_in_every_state(modes) safety;
     stale_release_does_not_affect_the_successor(modes) [Expires] safety;
-    linger_keeps_the_key_for_the_given_time [Expires];
+    linger_keeps_the_key_for_the_given_time [Linger];
     incompatible_mode_is_a_configuration_error [Permits] safety;
     call_dropped_at_each_poll(modes);
 }
@@ -411,14 +411,7 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
     expect_grant(&mut contender, Stage::First).await;
     let linger = t.short_ttl() * 2;
     let start = now();
-    let Some(outcome) = contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed")
-    else {
-        // This store's leases end with the process, so it does not support `linger`. `lockkit-core`
-        // keeps holding the claim instead.
-        assert_eq!(send_release(&mut contender).await, Released::Freed);
-        return;
-    };
-    assert_eq!(outcome, Released::Freed);
+    assert_eq!(expect_linger(&mut contender, linger).await, Released::Freed);
     tokio::time::sleep(t.short_ttl() * 7 / 6).await;
     assert_busy(&*b, t.short_request(&key), "the claim is lingering").await;
     let limit = t.short_ttl() * 5 / 6 + t.granularity() + SLACK;

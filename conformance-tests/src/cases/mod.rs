@@ -17,6 +17,7 @@ pub(crate) mod case;
 mod close;
 mod connections;
 mod contender;
+mod delayed;
 mod detach;
 mod events;
 mod exclusion;
@@ -71,6 +72,7 @@ pub fn all() -> Vec<Case> {
         also_batched(cancel::cases()),
         close::cases(),
         contender::cases(),
+        delayed::cases(),
         detach::cases(),
         events::cases(),
         exclusion::cases(),

@@ -3,13 +3,14 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Error, Guard, LeaseKind, LockExt, LossReason, Mode};
+use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Mode, Stage};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
     acquire_within, assert_busy, assert_safe, expect_error, expect_lost, expect_not_acquired,
     must_acquire, poll_until_free, release, timed, within,
 };
+use crate::fixture::contender::{contend, expect_grant, expect_linger, send_release};
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
@@ -21,7 +22,7 @@ case_group! { "options";
     max_hold_longer_than_the_work_changes_nothing engine;
     min_hold_outlasts_the_release(modes) [Expires];
     min_hold_outlasts_the_drop [Expires];
-    min_hold_outlasts_the_process [Expires Processes];
+    min_hold_outlasts_the_process [Linger Processes];
     min_hold_longer_than_the_ttl [Expires];
     min_hold_of_one_permit_wakes_a_waiter [Expires Permits];
     min_hold_outlasts_work_however_it_ends safety;
@@ -116,6 +117,13 @@ async fn min_hold_outlasts_the_drop(t: Test) {
 }
 
 async fn min_hold_outlasts_the_process(t: Test) {
+    // Without `linger`, the key would be free early, which looks like a safety violation.
+    let client = t.client().await;
+    let mut probe = contend(&client, t.request(&t.key("probe")));
+    expect_grant(&mut probe, Stage::First).await;
+    expect_linger(&mut probe, Duration::from_millis(1)).await;
+    send_release(&mut probe).await;
+
     let key = t.key("a");
     let mut child = t.child().await;
     let mut request = t.child_request(&key);
@@ -215,7 +223,7 @@ async fn min_hold_warns_if_it_cannot_outlive_the_process(t: Test) {
 
     let warnings = client.core().warnings();
     let has_warned = warnings.iter().any(|warning| warning.contains("`min_hold`"));
-    assert_eq!(has_warned, t.capabilities().lease != LeaseKind::Expires, "{warnings:?}");
+    assert_eq!(has_warned, !t.has_linger(), "{warnings:?}");
 }
 
 async fn min_hold_shorter_than_the_work(t: Test) {
@@ -322,6 +330,6 @@ async fn request_is_honoured_or_causes_a_warning(t: Test) {
     assert_eq!(warns("[ttl]"), remaining < long / 2, "the lock was valid for {remaining:?}");
 
     hold(t.request(&t.key("min-hold")).min_hold(long)).await;
-    let ends_with_process = client.core().capabilities().lease != lockkit_core::LeaseKind::Expires;
+    let ends_with_process = !t.has_linger();
     assert_eq!(warns("[min-hold]"), ends_with_process);
 }

@@ -4,19 +4,17 @@
 //! as when Redlock's votes are split. Delays affect which interleavings occur, but not the result.
 
 use std::num::NonZeroU32;
-use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{Guard, LockExt, Mode, Request};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_safe, must_acquire, release};
-use crate::fixture::context::{Client, Test, WAIT_LIMIT, close};
-use crate::fixture::network::Network;
+use crate::fixture::check::{assert_safe, join, must_acquire, release};
+use crate::fixture::context::{Client, Test, close};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "races";
@@ -31,15 +29,7 @@ const MAX_FORWARDED: usize = 8;
 /// How long a rival gets to overtake. The delayed call may be blocking it in the store.
 const OVERTAKE_WAIT: Duration = Duration::from_millis(100);
 
-/// How long the proxy waits for the rest of a request that the client sends in several writes.
-const WRITE_WAIT: Duration = Duration::from_millis(2);
-
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// Returns a request that neither expires nor times out on a busy machine.
-fn long_request(t: &Test, key: &str) -> Request {
-    t.request(key).ttl(t.long_ttl()).op_timeout(WAIT_LIMIT)
-}
 
 /// Returns the pairs of conflicting modes that the backend supports.
 fn conflicting_pairs(t: &Test) -> Vec<[Mode; 2]> {
@@ -101,7 +91,7 @@ struct Race {
 impl Race {
     /// Creates a race for a new key. `client` holds the permits that are not contested.
     async fn start(t: &Test, client: &Client, modes: [Mode; 2]) -> Arc<Self> {
-        let request = long_request(t, &t.key("a"));
+        let request = t.patient_request(&t.key("a"));
         let mut other_permits = Vec::new();
         if let Mode::Permit { limit } = modes[0] {
             for _ in 1..limit.get() {
@@ -205,7 +195,7 @@ async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
         for (forwarded, rival_keeps_key) in runs {
             network.hold_requests();
             let delayed = tokio::spawn(Arc::clone(&race).try_acquire(Arc::clone(&client), 0));
-            let is_delayed = advance(&network, &delayed, forwarded).await;
+            let is_delayed = network.advance(&delayed, forwarded).await;
 
             let rival_race = Arc::clone(&race);
             let rival = Arc::clone(&rival);
@@ -234,27 +224,4 @@ async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
     }
     // Close while the proxies still exist, so that the client can end its session.
     assert_unless_starved!(close(&client).await, "the delayed client did not close");
-}
-
-/// Forwards `requests` requests of `call` one by one, and waits until the proxy holds the next.
-/// Returns `false` if the call finishes first. Other traffic of the client also counts as requests.
-async fn advance<T>(network: &Network, call: &JoinHandle<T>, requests: usize) -> bool {
-    for step in 0..=requests {
-        if step > 0 {
-            network.forward_held_requests();
-        }
-        while !call.is_finished() && !network.has_held_requests() {
-            sleep(POLL_INTERVAL).await;
-        }
-        sleep(WRITE_WAIT).await;
-        if call.is_finished() {
-            return false;
-        }
-    }
-    true
-}
-
-/// Returns the output of `task`, or resumes its panic.
-async fn join<T>(task: JoinHandle<T>) -> T {
-    task.await.unwrap_or_else(|e| resume_unwind(e.into_panic()))
 }

@@ -18,6 +18,9 @@ use crate::util::parse_url;
 /// How long cleanup may continue after a case: one `op_timeout` and a retry.
 const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 
+const REMEDY: &str = "the clients were closed, so the backend's `disconnect` must close their \
+    connections and end their tasks";
+
 /// The resource counts of a warmed-up process that has no clients or claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ResourceCounts {
@@ -81,7 +84,10 @@ impl ResourceCounts {
         let limit = stretched(CLEANUP_LIMIT);
         let start = Instant::now();
         while let Some(leak) = self.leak() {
-            assert!(unstalled(start.elapsed()) < limit, "expected within {limit:?}: {leak}");
+            assert!(
+                unstalled(start.elapsed()) < limit,
+                "expected within {limit:?}: {leak}\n{REMEDY}"
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

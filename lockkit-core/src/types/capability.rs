@@ -41,6 +41,10 @@ pub struct Capabilities {
     pub min_version: Option<&'static str>,
     /// Whether held locks survive a failover.
     pub failover: Failover,
+    /// Whether the backend implements [`linger`](crate::ClaimOps::linger), so that `min_hold` outlives
+    /// the process. The default is `true` if leases [expire](LeaseKind::Expires). Without it, the
+    /// client renews the claim until `min_hold` has elapsed.
+    pub linger: bool,
     /// Whether a held lock can be [detached](crate::Guard::detach) and resumed by another client.
     pub detach: bool,
     /// Whether clients on different machines can share the store.
@@ -61,7 +65,7 @@ pub(crate) const NO_DETACH: &str = "support for detaching locks, which end with 
     connection; use a backend whose leases expire, such as the SQL strategy `table`";
 
 impl Capabilities {
-    /// Describes a backend with none of the optional capabilities.
+    /// Describes a backend with no optional capability but the default of [`linger`](Self::linger).
     pub const fn new(name: &'static str, consistency: Consistency, lease: LeaseKind) -> Self {
         Self {
             name,
@@ -78,6 +82,7 @@ impl Capabilities {
             push: false,
             min_version: None,
             failover: Failover::Unsafe,
+            linger: matches!(lease, LeaseKind::Expires),
             detach: false,
             distributed: false,
             has_one_fence_counter: false,

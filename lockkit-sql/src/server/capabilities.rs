@@ -61,7 +61,8 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
             }
         }
     }
-    capabilities.detach = capabilities.lease == LeaseKind::Expires;
+    capabilities.linger = capabilities.lease == LeaseKind::Expires;
+    capabilities.detach = capabilities.linger;
     if !relaxed && capabilities.lease == LeaseKind::Expires {
         capabilities.failover = Failover::IfSynchronous;
     }

@@ -74,7 +74,8 @@ pub trait ClaimOps: Send + Sized + 'static {
     /// Makes the claim expire exactly `remaining` from now, even if this process exits. The engine
     /// calls this instead of `release` to implement `min_hold` and `detach`.
     ///
-    /// Returns `None`, the default, if the store's leases cannot outlive the process.
+    /// Returns `None`, the default, if the store cannot do that. If its leases expire, the backend must
+    /// then clear [`Capabilities::linger`](crate::Capabilities::linger).
     fn linger(
         &mut self,
         remaining: Duration,
