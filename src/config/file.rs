@@ -1,14 +1,34 @@
 //! Parses the configuration file.
-//!
-//! This module walks the TOML tree directly, because serde errors quote the unexpected value, which
-//! may be a URL with a password.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use lockkit_core::support::redact;
 use lockkit_core::{Capability, Error, Require, Result};
+use serde::Deserialize;
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::Deserializer;
 
-use super::text_file::describe_false_space;
+/// Replaces serde's messages, which quote the unexpected value. That may be a URL with a password.
+const EXPECTED_FORM: &str = "unexpected key or value; a lock is a table `[lock.NAME]` with the \
+    strings `url` and `migrate_from`, and a list `require` such as [\"cp\", \"fenced\"]";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    lock: BTreeMap<Spanned<String>, Table>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Table {
+    // serde also reads a struct from a list. With this field first, a list of URLs is an error.
+    #[serde(default)]
+    require: Vec<Spanned<String>>,
+    url: Option<Spanned<String>>,
+    migrate_from: Option<Spanned<String>>,
+}
 
 /// A `[lock.NAME]` table, before environment overrides.
 #[derive(Debug, Clone)]
@@ -19,121 +39,48 @@ pub(super) struct Entry {
     pub(super) require: Require,
 }
 
-/// The file's text, for converting byte offsets to line numbers.
-#[derive(Clone, Copy)]
-struct Source<'a>(&'a str);
-
-impl Source<'_> {
-    /// Creates an error that names the line containing `offset`.
-    fn error_at(self, offset: usize, message: impl AsRef<str>) -> Error {
-        Error::configuration(format!("line {}: {}", self.line_at(offset), message.as_ref()))
-    }
-
-    fn line_at(self, offset: usize) -> usize {
-        let before = self.0.as_bytes().iter().take(offset);
-        1 + before.filter(|byte| **byte == b'\n').count()
-    }
-}
-
 /// Parses every `[lock.NAME]` table.
 pub(super) fn read(text: &str) -> Result<Vec<Entry>> {
-    let source = Source(text);
-    let document = DeTable::parse(text).map_err(|error| {
-        // Use only `message()`: the error's `Display` output quotes the source line.
-        let offset = error.span().map_or(text.len(), |span| span.start);
-        let line = text.lines().nth(source.line_at(offset) - 1).unwrap_or_default();
-        let message = match describe_false_space(line) {
-            Some(cause) => format!("invalid TOML: {cause} ({})", error.message()),
-            None => format!("invalid TOML: {}", error.message()),
-        };
-        source.error_at(offset, message)
+    // Use only `message()`: the error's `Display` output quotes the source line.
+    let document = Deserializer::parse(text).map_err(|error| {
+        error_at(text, error.span(), &format!("invalid TOML: {}", error.message()))
     })?;
-    let mut entries = Vec::new();
-    for (key, value) in document.get_ref() {
-        if key.get_ref() != "lock" {
-            let found = redact(key.get_ref()).escape_debug().to_string();
-            let text = format!("unknown top-level key `{found}`; define locks as `[lock.NAME]`");
-            return Err(source.error_at(key.span().start, text));
-        }
-        for (name, value) in expect_table(source, value, "`lock`")? {
-            entries.push(parse_entry(source, name, value)?);
-        }
-    }
-    Ok(entries)
+    let file =
+        File::deserialize(document).map_err(|error| error_at(text, error.span(), EXPECTED_FORM))?;
+    file.lock.into_iter().map(|(name, table)| validate(text, name, table)).collect()
 }
 
-fn expect_table<'a, 'i>(
-    source: Source<'_>,
-    value: &'a Spanned<DeValue<'i>>,
-    table_name: &str,
-) -> Result<&'a DeTable<'i>> {
-    value.get_ref().as_table().ok_or_else(|| {
-        let text =
-            format!("{table_name} must be a table: `[lock.NAME]`, with `url = \"…\"` below it");
-        source.error_at(value.span().start, text)
-    })
-}
+fn validate(text: &str, name: Spanned<String>, table: Table) -> Result<Entry> {
+    let invalid = |at: &Spanned<String>, message: &str| error_at(text, Some(at.span()), message);
 
-fn parse_entry(
-    source: Source<'_>,
-    name: &Spanned<toml::de::DeString<'_>>,
-    value: &Spanned<DeValue<'_>>,
-) -> Result<Entry> {
-    let offset = name.span().start;
-    let name = name.get_ref().to_string();
-    let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if name.is_empty() || !name.chars().all(allowed) {
-        let text = format!(
-            "invalid lock name `{}`; use only letters, digits, `-` and `_`",
-            redact(&name).escape_debug()
-        );
-        return Err(source.error_at(offset, text));
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if name.get_ref().is_empty() || !name.get_ref().chars().all(is_allowed) {
+        let shown = redact(name.get_ref()).escape_debug().to_string();
+        let message = format!("invalid lock name `{shown}`; use only letters, digits, `-` and `_`");
+        return Err(invalid(&name, &message));
     }
-    let table_name = format!("`lock.{name}`");
-    let mut entry = Entry { name, url: None, migrate_from: None, require: Require::nothing() };
-    for (key, value) in expect_table(source, value, &table_name)? {
-        let parse_url = || {
-            let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
-            url.map(str::to_owned).ok_or_else(|| {
-                let text =
-                    format!("`{}` of {table_name} must be a non-empty string", key.get_ref());
-                source.error_at(value.span().start, text)
-            })
-        };
-        match &**key.get_ref() {
-            "url" => entry.url = Some(parse_url()?),
-            "migrate_from" => entry.migrate_from = Some(parse_url()?),
-            "require" => entry.require = parse_require(source, value, &table_name)?,
-            other => {
-                let other = redact(other).escape_debug().to_string();
-                let text = format!(
-                    "unknown key `{other}` in {table_name}; expected `url`, `require` or `migrate_from`"
-                );
-                return Err(source.error_at(key.span().start, text));
-            }
-        }
-    }
-    Ok(entry)
-}
 
-fn parse_require(
-    source: Source<'_>,
-    value: &Spanned<DeValue<'_>>,
-    table_name: &str,
-) -> Result<Require> {
-    let list = value.get_ref().as_array().map(|list| list.iter());
-    let type_error = |offset| {
-        let text = format!("`require` of {table_name} must be a list such as [\"cp\", \"fenced\"]");
-        source.error_at(offset, text)
-    };
+    let mut urls = table.url.iter().chain(&table.migrate_from);
+    if let Some(blank) = urls.find(|url| url.get_ref().trim().is_empty()) {
+        return Err(invalid(blank, "`url` and `migrate_from` must be non-empty strings"));
+    }
+
     let mut require = Require::nothing();
-    for item in list.ok_or_else(|| type_error(value.span().start))? {
-        let offset = item.span().start;
-        let item = item.get_ref().as_str().ok_or_else(|| type_error(offset))?;
-        require =
-            require.and(parse_capability(item).map_err(|text| source.error_at(offset, text))?);
+    for item in &table.require {
+        let capability = parse_capability(item.get_ref());
+        require = require.and(capability.map_err(|message| invalid(item, &message))?);
     }
-    Ok(require)
+
+    let url = table.url.map(Spanned::into_inner);
+    let migrate_from = table.migrate_from.map(Spanned::into_inner);
+    Ok(Entry { name: name.into_inner(), url, migrate_from, require })
+}
+
+/// Creates an error that names the line on which `span` starts, or else the last line.
+fn error_at(text: &str, span: Option<Range<usize>>, message: &str) -> Error {
+    let before = text.bytes().take(span.map_or(text.len(), |span| span.start));
+    let line = 1 + before.filter(|byte| *byte == b'\n').count();
+    Error::configuration(format!("line {line}: {message}"))
 }
 
 /// Parses a capability name. The caller adds the location to the error message.

@@ -56,6 +56,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use lockkit_core::support::MAX_FILE_MIB;
 use lockkit_core::url::redact_input;
 use lockkit_core::{DistributedLock, Error, Result};
 
@@ -63,9 +64,6 @@ use lockkit_core::{DistributedLock, Error, Result};
 pub(crate) use environment::parse_requirements;
 pub use named::NamedLock;
 pub use relative_path::depends_on_working_directory;
-// Shared with the command-line tool; not part of the public API.
-#[doc(hidden)]
-pub use text_file::read as read_text_file;
 
 /// The named locks of a configuration file.
 #[derive(Debug, Clone)]
@@ -106,7 +104,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads the file at `path`, in UTF-8 or UTF-16, and applies environment overrides.
+    /// Reads the file at `path`, in UTF-8 or in UTF-16 with a byte order mark, and applies
+    /// environment overrides.
     ///
     /// # Errors
     /// [`Error::Configuration`] if the file cannot be read or [parsed](Config::parse). The message
@@ -124,7 +123,7 @@ impl Config {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self> {
         let name = redact_input(&path.as_ref().to_string_lossy()).into_owned();
-        let text = text_file::read(path.as_ref())
+        let text = text_file::read(path.as_ref(), MAX_FILE_MIB)
             .map_err(|e| Error::configuration("cannot be read").with_source(e).context(&name))?;
         // Later entries win, so the process environment overrides `variables`.
         let variables = variables.into_iter().chain(environment::process_overrides()?);
@@ -140,7 +139,7 @@ impl Config {
         text: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self> {
-        let entries = file::read(text.trim_start_matches('\u{feff}'))?;
+        let entries = file::read(text)?;
         let locks = environment::apply(entries, variables)?;
         Ok(Self { locks: locks.into_iter().map(|lock| (lock.name().to_owned(), lock)).collect() })
     }

@@ -16,13 +16,11 @@ fn hold(sandbox: &Sandbox) -> Job {
     holder
 }
 
-/// `text` with CRLF, in UTF-8 with a byte order mark and in UTF-16 with and without one.
-fn encodings(text: &str) -> [Vec<u8>; 4] {
+/// `text` with CRLF, in UTF-16 and UTF-8 with a byte order mark.
+fn encodings(text: &str) -> [Vec<u8>; 3] {
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
-    let little = utf16(u16::to_le_bytes);
-    let big = utf16(u16::to_be_bytes);
-    [little[2..].to_vec(), little, big, text.into_bytes()]
+    [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.into_bytes()]
 }
 
 #[test]
@@ -40,11 +38,29 @@ fn files_from_windows_select_the_same_store() {
             let output = try_run(&sandbox, flags);
             assert_eq!(output.code, Some(75), "{flags:?} {:?}: {output:?}", &bytes[..4]);
         }
-        std::fs::write(sandbox.path("file"), b"\n# Zo\xeb\n").unwrap();
+    }
+}
+
+#[test]
+fn another_encoding_is_refused_where_it_could_select_another_store() {
+    let sandbox = Sandbox::new();
+    let url_file = ["--url-file", "file"];
+    let env_file = ["--env-file", "file"];
+    let config = ["--config", "file", "--lock", "a"];
+    let [utf16, ..] = encodings("LOCKKIT_REQUIRE=distributed");
+    for (flags, bytes, line) in [
+        (&url_file[..], &b"\nsqlite:Zo\xeb.db"[..], 2),
+        (&env_file, b"# Zo\xeb\nLOCKKIT_URL=sqlite:Zo\xeb.db", 2),
+        (&config, b"[lock.a]\nurl = 'sqlite:Zo\xeb.db'", 2),
+        (&["--env-file", "file", "--url", "sqlite:a.db"], &utf16[2..], 1),
+    ] {
+        std::fs::write(sandbox.path("file"), bytes).unwrap();
         let output = try_run(&sandbox, flags);
         assert_eq!(output.code, Some(64), "{output:?}");
-        assert!(output.stderr.contains("line 2 is not valid UTF-8"), "{output:?}");
+        assert!(output.stderr.contains(&format!("line {line} is not valid UTF-8")), "{output:?}");
     }
+    std::fs::write(sandbox.path("file"), b"NAME=Zo\xeb\nLOCKKIT_URL=sqlite:a.db").unwrap();
+    assert_eq!(try_run(&sandbox, &env_file).code, Some(0));
 }
 
 #[test]
@@ -82,7 +98,7 @@ fn an_applications_env_file_selects_the_same_store() {
     for text in [
         format!("export LOCKKIT_URL={url} # production"),
         format!("LOCKKIT_URL='{url}' # it's shared"),
-        format!("LOCKKIT_URL={url}\nKEY=\"a b\nLOCKKIT_URL=sqlite:other.db\n\""),
+        format!("set -a\nDEBUG\n; comment\nKEY=\"a b\nc\"\nLOCKKIT_URL={url}"),
         format!("PASSWORD=\"a\nLOCKKIT_URL=\"{url}\""),
         "LOCKKIT_URL_FILE=url # production".to_owned(),
         "LOCKKIT_URL_FILE=job #1".to_owned(),
@@ -93,7 +109,7 @@ fn an_applications_env_file_selects_the_same_store() {
     }
     sandbox.write("env", &format!("A=\"s3cret\nLOCKKIT_URL={url}\nB=s3cret\""));
     let output = try_run(&sandbox, &["--env-file", "env"]);
-    assert_eq!(output.code, Some(75), "an ambiguous file is read as by 0.1.0: {output:?}");
+    assert_eq!(output.code, Some(64), "{output:?}");
     assert!(output.stderr.contains("line 2") && !output.stderr.contains("s3cret"), "{output:?}");
 }
 
@@ -178,18 +194,18 @@ fn a_file_is_read_up_to_its_size_limit() {
 }
 
 #[test]
-fn a_no_break_space_is_named_only_where_it_is_an_error() {
+fn a_no_break_space_is_an_error_only_in_toml_syntax() {
     let sandbox = Sandbox::new();
     let named = ["--config", "file", "--lock", "a"];
     for (text, flags, code) in [
         ("[lock.a]\nurl\u{a0}= \"sqlite:locks.db\"\n", &named[..], 64),
         ("[lock.a]\n\u{a0}\u{a0}url = \"sqlite:locks.db\"\n", &named, 64),
-        ("export\u{a0}LOCKKIT_URL=sqlite:locks.db\n", &["--env-file", "file"], 64),
+        ("export\u{a0}LOCKKIT_URL=sqlite:locks.db\n", &["--env-file", "file"], 0),
         ("[lock.a] # one\u{a0}lock\nurl = \"sqlite:locks.db\"\n", &named, 0),
     ] {
         sandbox.write("file", text);
         let output = lockkit(&sandbox, &[&["run"], flags, &["key", "--", "true"]].concat());
-        let found = (output.code, output.stderr.contains("no-break space (U+00A0)"));
+        let found = (output.code, output.stderr.contains("line 2"));
         assert_eq!(found, (Some(code), code == 64), "{text:?}: {output:?}");
     }
 }

@@ -1,11 +1,12 @@
 //! The lock is lost, or lockkit is killed, while the command runs.
 
-use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant, SystemTime};
 
 use conformance_tests::is_on_time;
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::sandbox::{Job, Sandbox, is_running, supervisor_of, wait_until};
@@ -213,14 +214,21 @@ fn the_error_reports_both_the_loss_and_the_exit_status() {
     );
 }
 
-/// An earlier version that is upgraded while it waits can start this executable as its supervisor.
+/// A release that is upgraded while it waits can start this executable as its supervisor.
 #[test]
-fn the_supervisor_accepts_a_process_group_from_an_earlier_version() {
+fn the_supervisor_refuses_another_protocol() {
     let sandbox = Sandbox::new();
-    let command = sandbox.start(Command::new("sleep").arg("60").process_group(0));
-    let mut supervisor = sandbox.start(sandbox.lockkit(&[".warden"]).stdin(Stdio::piped()));
-    let group = u64::try_from(command.pid().as_raw_nonzero().get()).unwrap();
-    let expired = 1_u64;
-    supervisor.stdin().write_all(&[group.to_ne_bytes(), expired.to_ne_bytes()].concat()).unwrap();
-    assert_eq!(command.wait().signal, Some(9));
+    // The second list is that of 0.1.5. Its supervisor starts, and misses the command's standard input.
+    for (protocol, error) in [
+        (&["command-on-socket"][..], Errno::PROTO),
+        (&["command-on-socket", "with-witness"], Errno::MFILE),
+    ] {
+        let (mut socket, remote) = UnixStream::pair().unwrap();
+        socket.write_all(&[0; 8]).unwrap();
+        let mut command = sandbox.lockkit(&[&[".warden", "separate-group"], protocol].concat());
+        sandbox.start(command.stdin(OwnedFd::from(remote))).wait();
+        let mut report = [0; 8];
+        socket.read_exact(&mut report).unwrap();
+        assert_eq!(report[..], [[1, 0, 0, 0], error.raw_os_error().to_ne_bytes()].concat());
+    }
 }

@@ -304,12 +304,10 @@ fn the_environment_overrides_the_env_file() {
     sandbox.write("env", &format!("LOCKKIT_LOCK_JOBS_URL={}\n", sandbox.url()));
     let args = ["run", "--lock", "jobs", "--env-file", "env", "key", "--", "true"];
     assert_eq!(lockkit(&sandbox, &args).code, Some(0));
-    sandbox.write("env", "redis://:s3cret@h\n");
+    sandbox.write("env", "LOCKKIT_URL redis://:s3cret@h\n");
     let output = lockkit(&sandbox, &args);
     assert_eq!(output.code, Some(64));
-    assert!(
-        output.stderr.contains("line 1 is not NAME=value") && !output.stderr.contains("s3cret")
-    );
+    assert!(output.stderr.contains("line 1 must be") && !output.stderr.contains("s3cret"));
 }
 
 #[test]

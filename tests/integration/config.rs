@@ -81,19 +81,21 @@ fn environment_overrides_the_file() {
 #[test]
 fn errors_name_the_location_and_the_expected_form() {
     let one = "[lock.a]\nurl = \"memory:\"\n";
-    let cases: [(&str, Variables, &[&str]); 16] = [
+    let cases: [(&str, Variables, &[&str]); 18] = [
         ("[lock.a\n", &[], &["line 1", "invalid TOML"]),
         ("[lock.a]\nurl = memory:", &[], &["line 2", "invalid TOML"]),
         ("[lock.a]\nurl = 5", &[], &["line 2", "`url`", "string"]),
         ("[lock.a]\nurl = \"\"", &[], &["line 2", "`url`", "non-empty"]),
         ("[lock.a]\nurl = \"memory:\"\nurl = \"memory:\"", &[], &["line 3", "duplicate"]),
-        ("[lock.a]\nrequires = []", &[], &["line 2", "`requires`", "`require`"]),
+        ("[lock.a]\nrequires = []", &[], &["line 2", "`require`"]),
         ("[lock.a]\nrequire = \"cp\"", &[], &["line 2", "`require`", "list"]),
         ("[lock.a]\nrequire = [\n1]", &[], &["line 3", "`require`", "list"]),
         ("[lock.a]\nrequire = [\"cap\"]", &[], &["line 2", "`cap`", "`cp`", "`fenced`"]),
         ("[lock.a]\nrequire = [\"ap\"]", &[], &["line 2", "`ap`", "cannot be required"]),
-        ("[lock]\na = \"memory:\"", &[], &["line 2", "`lock.a`", "[lock.NAME]"]),
-        ("[locks.a]\nurl = \"memory:\"", &[], &["line 1", "`locks`", "[lock.NAME]"]),
+        ("[lock]\na = \"memory:\"", &[], &["line 2", "[lock.NAME]"]),
+        ("[lock]\na = [\"memory:a\", \"memory:b\"]", &[], &["line 2", "[lock.NAME]"]),
+        ("\u{feff}[lock.a]\nmigrate_from = ' '", &[], &["line 2", "`migrate_from`", "non-empty"]),
+        ("[locks.a]\nurl = \"memory:\"", &[], &["line 1", "[lock.NAME]"]),
         ("[lock.\"a b\"]", &[], &["line 1", "`a b`", "letters"]),
         ("[lock.a]", &[], &["`a` has no `url`", "`LOCKKIT_LOCK_A_URL`"]),
         (
@@ -111,6 +113,15 @@ fn errors_name_the_location_and_the_expected_form() {
     assert!(config_error(colliding_names, &[]).contains("LOCKKIT_LOCK_A_B_URL"));
     let error = Config::parse("[lock.a]\nurl = \"nosuch:\"", []).unwrap().check().unwrap_err();
     assert!(error.to_string().contains("the lock `a`: unknown scheme"), "{error}");
+}
+
+#[test]
+fn a_misplaced_url_is_not_quoted() {
+    for text in ["lock = URL", "URL = 1", "lock.a = URL", "lock.a.URL = 1", "lock.a.require = URL"]
+    {
+        let error = config_error(&text.replace("URL", "'redis://:s3cret@h'"), &[]);
+        assert!(error.contains("line 1") && !error.contains("s3cret"), "{text}: {error}");
+    }
 }
 
 #[test]

@@ -1,9 +1,8 @@
 //! The messages on the socket between lockkit and its supervisor.
 //!
 //! lockkit sends deadlines, and the supervisor sends [`Report`]s. Each message has 8 bytes and is
-//! written with one call. The command line follows the first deadline. Keep the format stable:
-//! without `/proc`, if lockkit is upgraded while a `lockkit run` waits for its lock, the old process
-//! starts the new executable.
+//! written with one call. The command line follows the first deadline. A change of the format
+//! needs a new `PROTOCOL` in the supervisor, and must keep [`Report::Failed`], which refuses another.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IoSlice, IoSliceMut, Read};
@@ -35,8 +34,8 @@ pub(super) enum Report {
     Exited(i32),
     /// Its descendants have exited too, as far as the system can track them.
     AllExited,
-    /// Its witness has this process ID. This precedes `Started`, if lockkit has requested a witness.
-    ExclusionChecker(i32),
+    /// Its witness has this process ID. This precedes `Started`, if there is a witness.
+    Witness(i32),
 }
 
 impl Report {
@@ -49,7 +48,7 @@ impl Report {
             Self::Stopped(signal) => (3, signal),
             Self::Exited(status) => (4, status),
             Self::AllExited => (5, 0),
-            Self::ExclusionChecker(pid) => (6, pid),
+            Self::Witness(pid) => (6, pid),
         };
         let [a, b, c, d] = value.to_ne_bytes();
         send(socket, [kind, 0, 0, 0, a, b, c, d])
@@ -64,7 +63,7 @@ impl Report {
             3 => Self::Stopped(value),
             4 => Self::Exited(value),
             5 => Self::AllExited,
-            6 => Self::ExclusionChecker(value),
+            6 => Self::Witness(value),
             _ => return None,
         })
     }

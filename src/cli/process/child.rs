@@ -62,7 +62,7 @@ impl Child {
         // If this fails, the supervisor has exited, and its last report gives the cause.
         let _ = child.socket.write_all(&channel::encode_command(launch.command)).await;
         let mut report = child.receive().await;
-        if let Some(Report::ExclusionChecker(pid)) = report {
+        if let Some(Report::Witness(pid)) = report {
             child.witness = Pid::from_raw(pid);
             report = child.receive().await;
         }

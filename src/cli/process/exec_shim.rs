@@ -19,7 +19,8 @@ use lockkit_core::url::redact_input;
 use rustix::process::{Pid, Signal, getppid};
 
 use super::executable::{self, Start};
-use super::{procfs, signals};
+use super::procfs::{self, Process};
+use super::signals;
 use crate::cli::output::exit;
 use crate::cli::output::stderr;
 
@@ -101,8 +102,8 @@ fn exec_without_shell(
 
 /// Whether `/proc` shows that the unreaped `shim` could not execute the command.
 pub(super) fn has_failed(shim: Pid) -> bool {
-    let name = std::fs::read(format!("/proc/{}/comm", shim.as_raw_nonzero()));
-    procfs::is_available() && name.is_ok_and(|name| name.trim_ascii_end() == FAILED_NAME.to_bytes())
+    let is_failed = |shim: Process| shim.name.as_bytes() == FAILED_NAME.to_bytes();
+    procfs::is_available() && Process::read(shim).is_some_and(is_failed)
 }
 
 /// Describes a failure to start `command`. Redacts `NAME=value`, which may contain a password.

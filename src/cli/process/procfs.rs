@@ -1,20 +1,28 @@
 //! Lists processes through the `/proc` file system of Linux.
 
+use std::fmt::Display;
 use std::sync::LazyLock;
 
+use procfs_core::FromRead;
+use procfs_core::process::{Stat, Status};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Whether `/proc` describes this PID namespace. The IDs of another would refer to unrelated
 /// processes.
 pub(crate) fn is_available() -> bool {
     static AVAILABLE: LazyLock<bool> = LazyLock::new(|| {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+        let pid = getpid().as_raw_nonzero().get();
+        let has_own_id = Stat::from_file("/proc/self/stat").is_ok_and(|stat| stat.pid == pid);
         // `NSpid` has one ID for each namespace from that of `/proc` to that of this process.
-        let ids = field("NSpid:").or_else(|| field("Pid:"));
-        cfg!(target_os = "linux") && ids.and_then(parse_pid) == Some(getpid())
+        let ids = status("self").and_then(|status| status.nspid);
+        cfg!(target_os = "linux") && has_own_id && ids.is_none_or(|ids| ids.len() == 1)
     });
     *AVAILABLE
+}
+
+/// Reads the status of `process`, which is an ID or `self`.
+pub(super) fn status(process: impl Display) -> Option<Status> {
+    Status::from_file(format!("/proc/{process}/status")).ok()
 }
 
 /// Lists the IDs of all processes, or none if `/proc` is not available.
@@ -49,22 +57,11 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn read(pid: Pid) -> Option<Self> {
-        let stat = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-        Self::parse(pid, &String::from_utf8_lossy(&stat))
-    }
-
-    /// Parses a line in the format of `proc_pid_stat(5)`. The name may contain any character.
-    fn parse(pid: Pid, stat: &str) -> Option<Self> {
-        let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        let fields: Vec<_> = rest.split(' ').collect();
-        let field = |number: usize| fields.get(number - 3).copied();
-        Some(Self {
-            pid,
-            name: name.to_owned(),
-            parent: parse_pid(field(4)?),
-            group: parse_pid(field(5)?),
-            start_time: field(22)?.parse().ok()?,
-        })
+        let stat = Stat::from_file(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
+        // The group of a process that is being reaped is -1.
+        let group = Pid::from_raw(stat.pgrp.max(0));
+        let parent = Pid::from_raw(stat.ppid);
+        Some(Self { pid, name: stat.comm, parent, group, start_time: stat.starttime })
     }
 
     /// Takes a new snapshot. Returns `None` if the ID no longer refers to this process.
@@ -92,23 +89,28 @@ impl Process {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
+    use std::io::Read;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Command, Stdio};
+
     use super::*;
 
     #[test]
     fn a_name_cannot_pose_as_other_fields() {
-        let stat = "7 (a) (b) S 5 0 0 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 99 0";
-        let Process { name, parent, group, start_time, .. } =
-            Process::parse(getpid(), stat).unwrap();
-        assert_eq!((&*name, parent, group, start_time), ("a) (b", Pid::from_raw(5), None, 99));
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "printf 'a) S 5 (b' > /proc/$$/comm; echo; read line"]);
+        let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let Process { name, parent, .. } = Process::read(Pid::from_child(&child)).unwrap();
+        child.wait().unwrap();
+        assert_eq!((&*name, parent), ("a) S 5 (b", Some(getpid())));
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn a_later_process_with_the_same_id_is_not_signalled() {
-        use std::os::unix::process::ExitStatusExt;
-
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let read = || Process::read(Pid::from_child(&child)).unwrap();
         Process { start_time: read().start_time - 1, ..read() }.signal(Signal::KILL);
         read().signal(Signal::TERM);

@@ -15,6 +15,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{self, SignalKind};
 
+use super::procfs;
 use crate::cli::output::exit::{self, Exit};
 
 const FORWARDED: [Signal; 6] =
@@ -32,6 +33,7 @@ static RECEIVED_SIGINT: AtomicBool = AtomicBool::new(false);
 #[derive(Debug)]
 pub(crate) struct Signals {
     delivery: SignalDelivery<UnixStream, WithRawSiginfo>,
+    /// The mask of the signals that were ignored at start-up, or 0 without `/proc`.
     ignored: u64,
 }
 
@@ -55,7 +57,8 @@ impl Signals {
         let delivery = open().map_err(|error: io::Error| {
             Exit::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
         })?;
-        let signals = Self { delivery, ignored: ignored() };
+        let ignored = procfs::status("self").map_or(0, |status| status.sigign);
+        let signals = Self { delivery, ignored };
         signals.add(&FORWARDED)?;
         Ok(signals)
     }
@@ -157,41 +160,12 @@ fn cannot_handle(signal: Signal, error: &io::Error) -> Exit {
     Exit::new(exit::INTERNAL, format!("cannot handle signal {}: {error}", signal.as_raw()))
 }
 
-/// Returns the mask of ignored signals, or 0 without `/proc`.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    parse_mask(&status, "SigIgn:")
-}
-
 /// The termination signals that `process` has received, but blocks.
 pub(super) fn pending(process: Pid) -> Vec<Signal> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
-    let mask = parse_mask(&status.unwrap_or_default(), "ShdPnd:");
+    let mask = procfs::status(process.as_raw_nonzero()).map_or(0, |status| status.shdpnd);
     TERMINATION.into_iter().filter(|signal| mask & bit(*signal) != 0).collect()
-}
-
-fn parse_mask(status: &str, field: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix(field));
-    mask.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
 fn bit(signal: Signal) -> u64 {
     1 << (signal.as_raw() - 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_mask_of_ignored_signals_is_read() {
-        let mask = parse_mask(
-            "Name:\tx\nSigBlk:\tffffffffffffffff\nSigIgn:\t0000000000001007\n",
-            "SigIgn:",
-        );
-        assert_eq!(mask & bit(Signal::HUP), 1);
-        assert_ne!(mask & bit(Signal::QUIT), 0);
-        assert_eq!(mask & bit(Signal::TERM), 0);
-        assert_eq!(parse_mask("", "SigIgn:"), 0);
-    }
 }

@@ -23,26 +23,18 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, setsid, waitid
 
 use super::channel::{self, Message, Report};
 use super::descendants::{Descendants, KILL_INTERVAL, KILL_TIMEOUT, SUPERVISOR_NAME};
-use super::witness::ExclusionChecker;
+use super::witness::Witness;
 use super::{exec_shim, orphans, procfs};
 
-/// The internal subcommand that runs [`main`]. Like the [`channel`], it must remain stable.
+/// The internal subcommand that runs [`main`]. It must remain stable.
 pub(crate) const SUBCOMMAND: &str = ".warden";
 
 const SHARED_GROUP: &str = "shared-group";
 const SEPARATE_GROUP: &str = "separate-group";
 
-/// The argument that announces the command line on the socket. As arguments, its words would make
-/// `pkill -f COMMAND` kill the supervisor too.
-const COMMAND_ON_SOCKET: &str = "command-on-socket";
-
-/// The argument that requests a [`ExclusionChecker`]. Earlier versions cannot decode its report.
-const WITH_WITNESS: &str = "with-witness";
-
-/// The variable in which version 0.1.2 passes a word of the command line.
-fn word_variable(index: usize) -> String {
-    format!("LOCKKIT_SUPERVISED_{index}")
-}
+/// The last arguments, which identify the version of the [`channel`]. Change them with it: without
+/// `/proc`, a waiting lockkit whose executable is replaced starts another release as its supervisor.
+const PROTOCOL: [&str; 2] = ["command-on-socket", "with-witness"];
 
 /// Prepares a supervisor. Its standard input must be the socket.
 pub(super) fn command(share_group: bool) -> Command {
@@ -57,7 +49,7 @@ pub(super) fn command(share_group: bool) -> Command {
     } else {
         builder.arg(SEPARATE_GROUP).process_group(0);
     }
-    builder.args([COMMAND_ON_SOCKET, WITH_WITNESS]);
+    builder.args(PROTOCOL);
     builder
 }
 
@@ -68,8 +60,8 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };
     let socket = File::from(socket);
     let result = match args.next() {
-        Some(mode) => run(&socket, mode == SHARED_GROUP, &args.collect::<Vec<_>>()),
-        None => run_for_earlier_version(&socket),
+        Some(mode) if args.eq(PROTOCOL) => run(&socket, mode == SHARED_GROUP),
+        _ => Err(Errno::PROTO.into()),
     };
     if let Err(error) = result {
         Report::Failed(error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())).send(&socket);
@@ -78,14 +70,10 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Fails only if the command has not been spawned.
-fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()> {
-    let has_option = |name: &str| options.iter().any(|option| option == name);
+fn run(socket: &File, share_group: bool) -> io::Result<()> {
     let (mut deadline, stdin) = channel::receive_first(socket)?;
-    let shim = if has_option(COMMAND_ON_SOCKET) {
-        exec_shim::command(&channel::receive_command(socket)?)
-    } else {
-        shim_from_environment()
-    };
+    // As arguments, the command's words would make `pkill -f COMMAND` kill the supervisor too.
+    let shim = exec_shim::command(&channel::receive_command(socket)?);
     // A suspended lockkit must not block the supervisor.
     rustix::io::ioctl_fionbio(socket, true)?;
     let (sigchld, handler) = UnixStream::pair()?;
@@ -93,10 +81,10 @@ fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()>
     // Without `/proc`, orphans could be neither found nor reaped.
     orphans::set_adopting(procfs::is_available());
     // A sender that signals the oldest process first must reach the witness before the command exits.
-    let mut witness = if has_option(WITH_WITNESS) { ExclusionChecker::start() } else { None };
+    let mut witness = Witness::start();
     let mut unreaped = Vec::new();
     if let Some(witness) = &witness {
-        Report::ExclusionChecker(witness.pid().as_raw_nonzero().get()).send(socket);
+        Report::Witness(witness.pid().as_raw_nonzero().get()).send(socket);
         unreaped.push(witness.pid());
     }
     if deadline <= BootInstant::now() {
@@ -141,32 +129,6 @@ fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()>
     kill(descendants);
     orphans::reap_all();
     Ok(())
-}
-
-/// Earlier versions start the command themselves, and send its group ID before the deadlines.
-fn run_for_earlier_version(pipe: &File) -> io::Result<()> {
-    let group = read(pipe).and_then(|id| i32::try_from(u64::from_ne_bytes(id)).ok());
-    let command = group.and_then(Pid::from_raw).ok_or(Errno::INVAL)?;
-    let mut deadline = BootInstant::FAR_FUTURE;
-    loop {
-        if wait_readable([pipe.as_fd()], deadline)[0] {
-            let Some(message) = read(pipe) else { break };
-            deadline = channel::decode_deadline(message);
-        } else if deadline <= BootInstant::now() {
-            break;
-        }
-    }
-    kill(Descendants { root: None, command: Some(command) });
-    Ok(())
-}
-
-fn shim_from_environment() -> Command {
-    let words: Vec<_> = (0..).map_while(|index| std::env::var_os(word_variable(index))).collect();
-    let mut builder = exec_shim::command(&words);
-    for index in 0..words.len() {
-        builder.env_remove(word_variable(index));
-    }
-    builder
 }
 
 fn spawn(mut builder: Command, stdin: OwnedFd, share_group: bool) -> io::Result<Pid> {

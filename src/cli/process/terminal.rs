@@ -151,7 +151,10 @@ impl Terminal {
     fn request_foreground(&mut self, group: Option<Pid>, child: &Child) {
         let reported = matches!(self.suspension, Some((Suspension::Background(_), _)));
         let nested = std::env::var_os("LOCKKIT_KEY").is_some();
-        if let Some(tty) = self.tty.as_ref().filter(|_| nested && !self.shares_group()) {
+        if let Some(tty) = &self.tty
+            && nested
+            && !self.shares_group()
+        {
             // From the background, this suspends lockkit until the outer one passes the terminal.
             let _ = tcflow(tty, Action::OOn);
         }

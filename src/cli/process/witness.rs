@@ -16,13 +16,13 @@ use super::procfs::{self, Process};
 const PROGRAMS: [&str; 2] = ["/bin/cat", "cat"];
 
 #[derive(Debug)]
-pub(super) struct ExclusionChecker {
+pub(super) struct Witness {
     process: Process,
     /// Keeps its standard input open, so that it exits if the supervisor is killed.
     child: Child,
 }
 
-impl ExclusionChecker {
+impl Witness {
     /// Starts a witness with the caller's signal mask. Returns `None` without `/proc` or `cat`.
     pub(super) fn start() -> Option<Self> {
         if !procfs::is_available() {
@@ -42,7 +42,7 @@ impl ExclusionChecker {
 }
 
 /// Ends the witness without reaping it, so that lockkit can still read its signals.
-impl Drop for ExclusionChecker {
+impl Drop for Witness {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         self.process.signal(Signal::KILL);

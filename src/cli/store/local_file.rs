@@ -31,6 +31,8 @@ fn own_directory() -> Result<PathBuf, Exit> {
     directory(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"))
 }
 
+/// `etcetera` would find other paths: without `HOME` it consults the user database, and fails for a
+/// user who is not listed there even if `XDG_STATE_HOME` is set.
 fn directory(state: Option<OsString>, home: Option<OsString>) -> Result<PathBuf, Exit> {
     let absolute = |path: Option<OsString>| path.map(PathBuf::from).filter(|p| p.is_absolute());
     absolute(state)

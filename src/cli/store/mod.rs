@@ -9,7 +9,6 @@ mod local_file;
 pub(crate) mod location;
 pub(crate) mod misplaced;
 pub(crate) mod selection;
-pub(crate) mod text_file;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -33,13 +33,14 @@ use crate::connect::registry;
 use crate::migration;
 use crate::{Error, Require};
 
-use lockkit_core::support::redact_path;
+use lockkit_core::support::{MAX_FILE_MIB, redact_path};
 
 use super::LockClient;
 use super::args::{Requirements, StoreArgs};
 use super::env_file::{Variable, Variables};
-use super::{local_file, text_file};
+use super::local_file;
 use crate::cli::output::exit::Exit;
+use crate::config::text_file;
 
 const URL: &str = "LOCKKIT_URL";
 const URL_FILE: &str = "LOCKKIT_URL_FILE";
@@ -277,9 +278,10 @@ fn from_config(name: &str, flag: Option<&Path>, variables: &Variables) -> crate:
 }
 
 fn from_url_file(path: &Path) -> Result<Resolved, Exit> {
-    let text = text_file::read(path)?;
+    let text =
+        text_file::read(path, MAX_FILE_MIB).map_err(|error| Exit::file("read", path, &error))?;
     let url = text.trim();
-    if url.lines().count() != 1 {
+    if url.is_empty() || url.contains(['\r', '\n']) {
         return Err(Exit::usage(format!(
             "URL file {} must contain exactly one line, the URL",
             redact_path(path)

@@ -12,7 +12,12 @@ pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
     let mut store = Store::default();
     store.set_if_absent(KEY, "one", None);
     // The holder crashes here.
-    let refused = (0..1000).filter(|_| !store.set_if_absent(KEY, "two", None)).count();
+    let mut refused = 0;
+    for _ in 0..1000 {
+        if !store.set_if_absent(KEY, "two", None) {
+            refused += 1;
+        }
+    }
 
     let holder = clients.one.acquire(clients.request(KEY).renew(false)).await?;
     // Simulate a crash: renewal is disabled, and a leaked guard never releases.

@@ -126,9 +126,7 @@ fn has_hard_links(_: &Path) -> bool {
 
 #[cfg(target_os = "linux")]
 mod platform {
-    use std::ffi::OsString;
-    use std::os::unix::ffi::{OsStrExt, OsStringExt};
-    use std::path::{Path, PathBuf};
+    use std::path::Path;
 
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
@@ -149,30 +147,17 @@ mod platform {
     fn is_listed(path: &Path) -> bool {
         let Ok(path) = path.canonicalize() else { return false };
         let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-        mount_points(&table).any(|point| point == path)
+        has_mount_point(&String::from_utf8_lossy(&table), &path.to_string_lossy())
     }
 
-    /// The fifth field of each line of `/proc/self/mountinfo`.
-    pub(crate) fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
-        let fields = table
-            .split(|byte| *byte == b'\n')
-            .filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-        fields.map(|field| PathBuf::from(unescape(field)))
-    }
-
-    /// `mountinfo` escapes whitespace and backslashes as a backslash and three octal digits.
-    fn unescape(field: &[u8]) -> OsString {
-        let mut bytes = Vec::with_capacity(field.len());
-        let mut rest = field;
-        while let [first, after @ ..] = rest {
-            let digits = after.get(..3).filter(|_| *first == b'\\');
-            let byte = digits
-                .and_then(|digits| std::ffi::OsStr::from_bytes(digits).to_str())
-                .and_then(|digits| u8::from_str_radix(digits, 8).ok());
-            bytes.push(byte.unwrap_or(*first));
-            rest = if byte.is_some() { &after[3..] } else { after };
+    /// Whether `path` is the fifth field of a line of `mountinfo`. `procfs` cannot tell, because it
+    /// does not decode the escapes, and rejects the whole table if one path is not UTF-8.
+    pub(crate) fn has_mount_point(table: &str, path: &str) -> bool {
+        let mut escaped = path.to_owned();
+        for special in ['\\', ' ', '\t', '\n'] {
+            escaped = escaped.replace(special, &format!("\\{:03o}", u32::from(special)));
         }
-        OsString::from_vec(bytes)
+        table.lines().any(|line| line.split(' ').nth(4) == Some(&escaped))
     }
 
     /// The type of the file system that contains `path`, if several machines can share it.
@@ -242,10 +227,12 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn mountinfo_is_parsed() {
-        let table = b"36 35 98:0 /a /mnt/a\\040b\\134c rw - ext3 /dev/root rw\n\n1 2 0:1 / / rw\n\
-            3 2 0:1 / /x\\ rw";
-        let points: Vec<_> = platform::mount_points(table).collect();
-        assert_eq!(points, ["/mnt/a b\\c", "/", "/x\\"].map(std::path::PathBuf::from));
+        let table = "36 35 98:0 /a /mnt/a\\040b\\134c rw - ext3 /dev/root rw\n\n1 2 0:1 / / rw";
+        for (path, is_listed) in
+            [("/mnt/a b\\c", true), ("/", true), ("/mnt/a", false), ("/a", false)]
+        {
+            assert_eq!(platform::has_mount_point(table, path), is_listed, "{path}");
+        }
     }
 
     #[test]

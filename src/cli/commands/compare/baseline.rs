@@ -12,7 +12,7 @@ use super::args::WorkloadKind;
 use super::candidate::Candidate;
 use super::report::{Cost, Cycles, FORMAT, Report, Service};
 use crate::cli::output::exit::Exit;
-use crate::cli::store::text_file;
+use crate::config::text_file;
 
 /// The baseline cost and current cost of one workload on one lock service.
 pub(super) struct Comparison {
@@ -31,7 +31,8 @@ const MAX_REPORT_MIB: u64 = 64;
 
 /// Reads the JSON of an earlier run.
 pub(super) fn read(path: &Path) -> Result<Report, Exit> {
-    let text = text_file::read_up_to(path, MAX_REPORT_MIB)?;
+    let text =
+        text_file::read(path, MAX_REPORT_MIB).map_err(|error| Exit::file("read", path, &error))?;
     let invalid = |reason: String| {
         let path = redact_path(path);
         Exit::usage(format!("{path} is not a report from `lockkit compare --json`: {reason}"))

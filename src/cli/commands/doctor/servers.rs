@@ -27,14 +27,14 @@ pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec
         if let Some((status, text)) = check_version(server, minimum) {
             // A known fault of a supported version shares its line.
             let is_fault = |each: &Finding| each.check == Check::LeaseRevocation;
-            let index = reported.iter().position(is_fault).filter(|_| status == Status::Passed);
-            match index.map(|index| reported.remove(index)) {
-                Some(fault) => {
+            match reported.iter().position(is_fault) {
+                Some(index) if status == Status::Passed => {
+                    let fault = reported.remove(index);
                     let version = server.version.as_deref().unwrap_or_default();
                     let cause = format!("the version is {version}, and {}", fault.cause);
                     findings.push(Finding { cause, ..fault });
                 }
-                None => findings.push(Finding::new(Check::Version, status, text).on(&server.name)),
+                _ => findings.push(Finding::new(Check::Version, status, text).on(&server.name)),
             }
         }
         if let Some((status, text)) = server.clock.as_ref().map(check_clock) {

@@ -101,8 +101,11 @@ impl fmt::Display for Report {
         write_field(f, "job", self.job.as_ref().map(describe_success).or(unknown))?;
         write_field(f, "state", self.job_state.map(str::to_owned))?;
         write_field(f, "attempt", self.job.as_ref().and_then(describe_attempt))?;
-        let overdue = self.scheduled_at.as_ref().filter(|_| self.overdue == Some(true));
-        write_field(f, "overdue", overdue.map(|at| format!("the run at {at} has not succeeded")))?;
+        if let Some(at) = &self.scheduled_at
+            && self.overdue == Some(true)
+        {
+            write_field(f, "overdue", Some(format!("the run at {at} has not succeeded")))?;
+        }
         write_field(f, "next due", self.next_due.clone())?;
         write_field(f, "store", Some(escaped(&self.store)))
     }

@@ -48,7 +48,9 @@ pub(crate) async fn run(mut args: RunArgs) -> Result<Exit, Exit> {
     if args.is_job() {
         args.wait = Some(Duration::ZERO);
         let (Ok(exit) | Err(exit)) = run_locked(&args, &key, Err(failure.clone())).await;
-        if let Some(reason) = exit.reason.filter(|_| ![0, failure.code].contains(&exit.code)) {
+        if let Some(reason) = exit.reason
+            && ![0, failure.code].contains(&exit.code)
+        {
             warnings::print_once(format!("no attempt was recorded: {reason}").into());
         }
     }

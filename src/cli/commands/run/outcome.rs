@@ -68,9 +68,11 @@ impl Outcome {
         match (ending, release) {
             (Ending::Ran(ExitCause::LockLost(_), _), _) => Self { exit, lost: true },
             (Ending::Ran(_, status), Err(Error::Lost(lost))) => {
-                let reason = format!("{lost}; {}", child::describe(*status));
-                // If the success could not be recorded, keep the message that reports this.
-                let reason = exit.reason.filter(|_| ending.is_success()).unwrap_or(reason);
+                let reason = match exit.reason {
+                    // If the success could not be recorded, keep the message that reports this.
+                    Some(reason) if ending.is_success() => reason,
+                    _ => format!("{lost}; {}", child::describe(*status)),
+                };
                 Self { exit: Exit::new(exit::LOST, reason), lost: true }
             }
             (_, Err(Error::Lost(_))) => Self { exit, lost: true },

@@ -9,16 +9,11 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use lockkit_core::support::redact_path;
+use lockkit_core::support::{MAX_FILE_MIB, redact_path};
 
-use self::parser::Value;
-use super::text_file;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::warnings;
-use crate::config::text_file::describe_false_space;
-
-/// The variables whose value is the path of a file.
-const PATH_VARIABLES: [&str; 2] = ["LOCKKIT_URL_FILE", "LOCKKIT_CONFIG"];
+use crate::config::text_file;
 
 /// The process environment and the variables of the env file. The environment takes precedence.
 #[derive(Debug, Default)]
@@ -52,29 +47,25 @@ impl Variables {
     /// Reads the file, if there is one. Errors omit values, which may contain passwords.
     pub(crate) fn read(file: Option<&Path>) -> Result<Self, Exit> {
         let Some(path) = file else { return Ok(Self::default()) };
-        let text = text_file::read(path)?;
-        let values = match parser::parse(&text) {
-            Ok(values) => values,
-            Err(error @ parser::Error::Ambiguous { .. }) => {
-                warnings::print_once(format!("{}: {error}", redact_path(path)).into());
-                parser::parse_line_by_line(&text)
+        // Another program's line may have any encoding.
+        let (text, _) = text_file::read_lossy(path, MAX_FILE_MIB)
+            .map_err(|error| Exit::file("read", path, &error))?;
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let shown = redact_path(path);
+        let values = parser::parse(&text)
+            .map_err(|(line, problem)| Exit::usage(format!("{shown}: line {line} {problem}")))?;
+
+        let mut file = BTreeMap::new();
+        for (name, value) in values {
+            if !value.is_single_quoted && has_bare_variable(value.text) {
+                let warning = format!(
+                    "{name} in {shown} contains a `$` and a name, which lockkit does not expand, so a \
+                     program that expands it uses other locks; write the value in full, or in single quotes"
+                );
+                warnings::print_once(warning.into());
             }
-            Err(error @ parser::Error::NotAnAssignment { line }) => {
-                let cause = text.lines().nth(line - 1).and_then(describe_false_space);
-                let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-                return Err(Exit::usage(format!("{}: {error}{cause}", redact_path(path))));
-            }
-        };
-        for (name, _) in values.iter().filter(|(name, value)| value.has_bare_variable(name)) {
-            let warning = format!(
-                "{name} in {} contains a `$` and a name, which lockkit does not expand, so a program \
-                 that expands it uses other locks; write the value in full, or in single quotes",
-                redact_path(path)
-            );
-            warnings::print_once(warning.into());
+            file.insert(name.to_owned(), value.text.to_owned());
         }
-        let file = values.into_iter().map(|(name, value)| (name.to_owned(), choose(name, value)));
-        let file = file.collect();
         Ok(Self { file, path: Some(path.to_owned()) })
     }
 
@@ -111,9 +102,14 @@ impl Variables {
     }
 }
 
-/// A path may contain ` #`, so an existing file of that name takes precedence over a comment. URLs
-/// need no such rule, because they cannot contain an unescaped ` #`.
-fn choose(name: &str, value: Value<'_>) -> String {
-    let is_literal = PATH_VARIABLES.contains(&name) && Path::new(value.literal).exists();
-    if is_literal { value.literal.to_owned() } else { value.text }
+/// Whether a shell would expand a `$NAME` in `value`, and so select another store. Credentials are
+/// exempt, because passwords contain `$` and do not select the store.
+fn has_bare_variable(value: &str) -> bool {
+    let (address, query) = value.split_once('?').unwrap_or((value, ""));
+    let after_login = address.rsplit('@').take(1);
+    let parameters = query.split('&').filter(|parameter| {
+        parameter.split_once('=').is_none_or(|(name, _)| !name.ends_with("password"))
+    });
+    let mut after_dollars = after_login.chain(parameters).flat_map(|part| part.split('$').skip(1));
+    after_dollars.any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
 }

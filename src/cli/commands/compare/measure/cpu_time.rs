@@ -2,6 +2,9 @@
 
 use std::ops::{AddAssign, Sub};
 
+use procfs_core::FromRead;
+use procfs_core::process::Schedstat;
+
 /// The nanoseconds that this process's threads spent running and waiting for a CPU. Both are zero
 /// on systems other than Linux.
 #[derive(Debug, Clone, Copy, Default)]
@@ -15,11 +18,8 @@ impl CpuTime {
     pub(super) fn now() -> Self {
         let mut total = Self::default();
         for thread in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
-            let stats =
-                std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-            let mut numbers = stats.split_whitespace().filter_map(|number| number.parse().ok());
-            if let (Some(running), Some(waiting)) = (numbers.next(), numbers.next()) {
-                total += Self { running, waiting };
+            if let Ok(stats) = Schedstat::from_file(thread.path().join("schedstat")) {
+                total += Self { running: stats.sum_exec_runtime, waiting: stats.run_delay };
             }
         }
         total
