@@ -1,8 +1,8 @@
 //! Building blocks for backends and the command-line tool. Applications do not need them.
 
 pub use crate::api::{
-    GracePeriod, Hint, SHORT_GRACE_PERIOD, possible_data_loss, read_watermarks,
-    record_fence_offset, schedule_offset_check,
+    GracePeriod, SHORT_GRACE_PERIOD, possible_data_loss, read_watermarks, record_fence_offset,
+    schedule_offset_check,
 };
 pub use crate::backend::{
     BackendError, Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ClaimPool,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Hint;
 use lockkit_core::url::{ConnectUrl, Connections, Protection};
 use lockkit_core::{Descriptor, Result};
 
@@ -14,18 +13,6 @@ pub const DESCRIPTOR: Descriptor = {
     let mut d = Descriptor::new(&["etcd", "etcds"], |url| Ok(Arc::new(EtcdLock::from_url(url)?)));
     d.default_port = |_| Some(DEFAULT_PORT);
     d.connections = Some(connections);
-    d.hints = &[
-        Hint {
-            form: "`etcd://HOST:PORT,HOST:PORT`, or `etcds://…` for TLS",
-            schemes: &["etcd", "etcd3"],
-            ports: &[DEFAULT_PORT],
-        },
-        Hint {
-            form: "`etcds://HOST:PORT,HOST:PORT`",
-            schemes: &["etcds", "etcd+https", "etcd3+https"],
-            ports: &[],
-        },
-    ];
     d
 };
 

@@ -19,7 +19,7 @@
 
 // Each module imports only from those below it.
 //
-// descriptor   URL schemes, and hints for other formats
+// descriptor   URL schemes
 // lock         the public type and its capabilities
 // admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
 // contender/   acquire, renew, release and resume one claim

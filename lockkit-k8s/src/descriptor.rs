@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Hint;
 use lockkit_core::url::{Address, ConnectUrl, Connections, Protection};
 use lockkit_core::{Descriptor, Result};
 
@@ -21,11 +20,6 @@ pub const DESCRIPTOR: Descriptor = {
     d.schema = Some(|_| Ok(role()));
     d.restricts_raw_names = true;
     d.connections = Some(connections);
-    d.hints = &[Hint {
-        form: "`k8s://NAMESPACE`, or `k8s:` for the current namespace",
-        schemes: &["k8s", "kube", "kubernetes"],
-        ports: &[],
-    }];
     d
 };
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Hint;
 use lockkit_core::url::{ConnectUrl, Connections, Protection};
 use lockkit_core::{Descriptor, Result};
 
@@ -21,7 +20,6 @@ pub const DESCRIPTOR: Descriptor = {
         _ => Some(REDIS_PORT),
     };
     d.connections = Some(connections);
-    d.hints = HINTS;
     d
 };
 
@@ -46,32 +44,4 @@ const SCHEMES: &[&str] = &[
     "redis", "rediss", "redis+sentinel", "redis+cluster", "redis+unix",
     "valkey", "valkeys", "valkey+sentinel", "valkey+cluster", "valkey+unix",
     "unix", "redlock",
-];
-
-const HINTS: &[Hint] = &[
-    Hint {
-        form: "`redis://:PASSWORD@HOST:PORT`, or `rediss://…` for TLS",
-        schemes: &["redis", "valkey"],
-        ports: &[REDIS_PORT],
-    },
-    Hint {
-        form: "`rediss://:PASSWORD@HOST:PORT`",
-        schemes: &["rediss", "redis+tls", "redis+ssl", "valkey+tls", "valkey+ssl"],
-        ports: &[6380],
-    },
-    Hint {
-        form: "`redis+unix:///PATH/TO/SOCKET`",
-        schemes: &["redis+unix", "redis+socket", "redis-socket"],
-        ports: &[],
-    },
-    Hint {
-        form: "`redis+sentinel://HOST:PORT,HOST:PORT/NAME`, with `?tls=true` for TLS",
-        schemes: &["sentinel", "rediss+sentinel", "rediss-sentinel", "valkeys+sentinel"],
-        ports: &[SENTINEL_PORT],
-    },
-    Hint {
-        form: "`redis+cluster://HOST:PORT,HOST:PORT`, with `?tls=true` for TLS",
-        schemes: &["rediss+cluster", "rediss-cluster", "valkeys+cluster"],
-        ports: &[],
-    },
 ];

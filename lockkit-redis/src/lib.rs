@@ -18,7 +18,7 @@
 
 // Each module imports only from the modules below it:
 //
-// descriptor    URL schemes, and hints for other formats
+// descriptor    URL schemes
 // lock          the public type
 // admin/        inspect, list, forced release, watermarks, server information, preflight, baseline
 // contender/    acquire, renew and release, on a single primary or with Redlock

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Hint;
 use lockkit_core::url::Params;
 use lockkit_core::{Descriptor, Result, fencing};
 
@@ -21,8 +20,6 @@ pub const SQLITE_DESCRIPTOR: Descriptor = {
     d.schema = Some(|params| {
         schema(params, sqlite_schema, sqlite_watermark_schema, fencing::SQLITE_TABLE)
     });
-    d.hints =
-        &[Hint { form: "`sqlite:/PATH/TO/FILE`", schemes: &["sqlite", "sqlite3"], ports: &[] }];
     d
 };
 
@@ -37,11 +34,6 @@ pub const POSTGRES_DESCRIPTOR: Descriptor = {
     d.default_port = |_| Some(Dialect::Postgres.default_port());
     // Raw names of advisory locks are numbers.
     d.restricts_raw_names = true;
-    d.hints = &[Hint {
-        form: "`postgres://USER:PASSWORD@HOST:PORT/DATABASE`",
-        schemes: &["postgres", "postgresql", "pgsql", "pg", "psql", "postgis"],
-        ports: &[5432, 6432],
-    }];
     d
 };
 
@@ -54,11 +46,6 @@ pub const MYSQL_DESCRIPTOR: Descriptor = {
         schema(params, server::mysql_schema, server::mysql_watermark_schema, fences)
     });
     d.default_port = |_| Some(Dialect::MySql.default_port());
-    d.hints = &[Hint {
-        form: "`mysql://USER:PASSWORD@HOST:PORT/DATABASE`",
-        schemes: &["mysql", "mysql2", "mariadb", "trilogy"],
-        ports: &[3306],
-    }];
     d
 };
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Hint;
 use lockkit_core::url::{ConnectUrl, Connections, Protection};
 use lockkit_core::{Descriptor, Result};
 
@@ -15,11 +14,6 @@ pub const DESCRIPTOR: Descriptor = {
     let mut d = Descriptor::new(schemes, |url| Ok(Arc::new(ZkLock::from_url(url)?)));
     d.default_port = |_| Some(DEFAULT_PORT);
     d.connections = Some(connections);
-    d.hints = &[Hint {
-        form: "`zk://HOST:PORT,HOST:PORT/CHROOT`, or `zks://…` for TLS",
-        schemes: &["zk", "zookeeper", "kazoo"],
-        ports: &[DEFAULT_PORT, 2281],
-    }];
     d
 };
 

@@ -17,7 +17,7 @@
 
 // Each module imports only from those below it:
 //
-// descriptor  URL schemes, and hints for other formats
+// descriptor  URL schemes
 // lock        the public type and its capabilities
 // admin/      inspection, forced release, watermarks, diagnostics, benchmark baseline
 // contender/  acquire, wait, renew and release for one claim

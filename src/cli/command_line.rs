@@ -69,18 +69,12 @@ pub(crate) fn parse() -> Result<Command, Exit> {
         }
         Err(mut error) => {
             // clap suggests passing an unknown flag as a value, but it is more likely a typo than a
-            // key.
+            // key. The suggestion also quotes the argument without redaction.
             error.remove(ContextKind::Suggested);
             redact_context(&mut error);
+
             let text = error.render().to_string();
-            let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
-            let hint = negative_key_hint(&definition, lossy_args().skip(1));
-            if let Some(hint) = hint.filter(|_| error.kind() == ErrorKind::UnknownArgument) {
-                text.push_str(&format!("\n\n{hint}"));
-            } else if lacks_separator(lossy_args().skip(1)) {
-                text.push_str("\n\nWrite `--` between the key and the command.");
-            }
-            stderr::print_lines(&text);
+            stderr::print_lines(text.trim_end().trim_start_matches("error: "));
             Err(Exit::silent(exit::USAGE))
         }
     }
@@ -98,43 +92,6 @@ fn warn_about_months(definition: &clap::Command, matches: &ArgMatches) {
             }
         }
     }
-}
-
-/// The process arguments, with invalid UTF-8 replaced.
-fn lossy_args() -> impl Iterator<Item = String> {
-    std::env::args_os().map(|arg| arg.to_string_lossy().into_owned())
-}
-
-/// Whether the arguments look like `run KEY CMD` without the `--` separator.
-fn lacks_separator(args: impl Iterator<Item = String>) -> bool {
-    let args: Vec<_> = args.collect();
-    args.len() > 2 && args[0] == "run" && !args.iter().any(|arg| arg == "--")
-}
-
-/// Explains how to write a negative number among the arguments, such as an advisory lock's ID.
-fn negative_key_hint(
-    definition: &clap::Command,
-    args: impl Iterator<Item = String>,
-) -> Option<String> {
-    let own: Vec<_> = args.take_while(|arg| arg != "--").collect();
-    let command = definition.find_subcommand(own.first()?)?;
-    let is_negative = |arg: &String| arg.starts_with('-') && arg.parse::<i64>().is_ok();
-    let [previous, number] = own.windows(2).find(|pair| is_negative(&pair[1]))? else {
-        return None;
-    };
-    let takes_number = |flag: &clap::Arg| {
-        let long = flag.get_long().map(|long| format!("--{long}"));
-        let short = flag.get_short().map(|short| format!("-{short}"));
-        let is_previous = [long, short].contains(&Some(previous.clone()));
-        is_previous && flag.get_action().takes_values()
-    };
-    if !["--key", "--any"].contains(&&**previous) && command.get_arguments().any(takes_number) {
-        return None;
-    }
-    Some(match command.get_name() {
-        "run" => format!("If {number} is a key, write `--key={number}` or `--any={number}`."),
-        _ => format!("If {number} is a key, write `-- {number}` after the flags."),
-    })
 }
 
 /// Redacts misplaced URLs and `NAME=value` arguments in an error, as they may contain passwords.

@@ -1,7 +1,6 @@
 //! Creates a client from a URL.
 
 mod built_in;
-mod hints;
 mod migration;
 pub(crate) mod registry;
 mod warnings;
@@ -113,8 +112,7 @@ pub(crate) async fn checked(lock: Arc<dyn DistributedLock>) -> Result<Arc<dyn Di
 ///
 /// # Errors
 /// [`Error::Configuration`] if the URL is invalid, or its scheme is unknown or needs a disabled
-/// Cargo feature. For a connection string in another format, such as JDBC, the message shows the
-/// equivalent URL with placeholders.
+/// Cargo feature. Connection strings in other formats, such as JDBC, are not accepted.
 pub fn open(url: &str) -> Result<Arc<dyn DistributedLock>> {
     match crate::migration::url::split(url)? {
         Some(_) => Ok(Arc::new(Migration::open(url)?)),
@@ -159,11 +157,16 @@ fn open_checked(
 /// Adds the likely cause to an error. There is no client to report the `warnings`, and they often
 /// explain it: `ttl=5M` is out of range because it means five months.
 fn explain(error: Error, text: &str, warnings: &[String]) -> Error {
-    match (hints::right_spelling(text), error) {
-        (Some(hint), _) => Error::configuration(hint),
-        (None, Error::Configuration(failure)) if !warnings.is_empty() => {
+    // Any part of another tool's connection string may be a password, and the URL parser's errors
+    // and the warnings quote the names of parameters.
+    if let Err(error) = registry::check_form(text) {
+        return error;
+    }
+
+    match error {
+        Error::Configuration(failure) if !warnings.is_empty() => {
             Error::configuration(format!("{failure}; {}", warnings.join("; ")))
         }
-        (None, error) => error,
+        error => error,
     }
 }

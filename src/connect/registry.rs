@@ -1,7 +1,7 @@
 //! The backends of this process, by URL scheme.
 
 use lockkit_core::support::Mutex;
-use lockkit_core::url::ConnectUrl;
+use lockkit_core::url::{ConnectUrl, closest};
 use lockkit_core::{Descriptor, Error, Result};
 use std::sync::LazyLock;
 
@@ -57,28 +57,68 @@ pub(crate) fn all() -> Vec<Descriptor> {
     BACKENDS.lock().clone()
 }
 
-pub(crate) fn schemes() -> Vec<&'static str> {
+fn schemes() -> Vec<&'static str> {
     all().iter().flat_map(|backend| backend.schemes).copied().collect()
 }
 
 /// Returns the backend that the scheme of `url` selects.
 pub(crate) fn find(url: &ConnectUrl) -> Result<Descriptor> {
-    let scheme = url.scheme();
-    let found = BACKENDS.lock().iter().find(|backend| backend.schemes.contains(&scheme)).copied();
-    found.ok_or_else(|| {
-        // Without `//`, the text before the colon may be a user name or part of a secret.
-        let name =
-            if url.rest().starts_with("//") { format!(" `{scheme}:`") } else { String::new() };
-        Error::configuration(match built_in::missing_feature(scheme) {
-            Some(feature) => format!(
-                "the backend{name} is not compiled in; enable feature `{feature}` of the crate \
-                 `lockkit`"
-            ),
-            None => {
-                format!("unknown scheme{name}; supported schemes: `{}:`", schemes().join(":`, `"))
-            }
-        })
-    })
+    find_scheme(url.scheme(), url.rest())
+}
+
+/// Checks that the trimmed `text` starts like the URL of a backend. The error quotes at most a
+/// scheme.
+pub(super) fn check_form(text: &str) -> Result<()> {
+    if text.is_empty() {
+        return Err(Error::configuration("the URL is empty"));
+    }
+
+    let (scheme, rest) = text.split_once(':').unwrap_or_default();
+    let url = ConnectUrl::parse(&format!("{scheme}:"))
+        .map_err(|_| error_with_forms("the URL has no scheme"))?;
+    let backend = find_scheme(url.scheme(), rest)?;
+
+    // A known scheme is not enough: in `redis:6379` it is a host, and in `mysql:pw@host` a user.
+    let has_hosts = backend.schemes.iter().any(|scheme| (backend.default_port)(scheme).is_some());
+    if has_hosts && !rest.starts_with(['/', '?']) {
+        return Err(error_with_forms("the URL has no scheme, or no `//` after it"));
+    }
+    Ok(())
+}
+
+/// `rest` is the text after `scheme:`.
+fn find_scheme(scheme: &str, rest: &str) -> Result<Descriptor> {
+    if let Some(backend) = BACKENDS.lock().iter().find(|known| known.schemes.contains(&scheme)) {
+        return Ok(*backend);
+    }
+
+    // Without `//`, the text before the colon may be a user name or part of a secret.
+    let name = if rest.starts_with("//") { format!(" `{scheme}:`") } else { String::new() };
+    if let Some(feature) = built_in::missing_feature(scheme) {
+        return Err(Error::configuration(format!(
+            "the backend{name} is not compiled in; enable feature `{feature}` of the crate `lockkit`"
+        )));
+    }
+
+    let suggestion = similar_scheme(scheme).map(|similar| format!(" (did you mean `{similar}:`?)"));
+    Err(error_with_forms(&format!("unknown scheme{name}{}", suggestion.unwrap_or_default())))
+}
+
+fn similar_scheme(typed: &str) -> Option<&'static str> {
+    let known = schemes();
+    // A correct start is kept, because `redis+cluster` for `rediss+cluster` would turn TLS off.
+    let keeps_start = |similar: &&str| {
+        known.iter().all(|start| !typed.starts_with(start) || similar.starts_with(start))
+    };
+    closest(typed, known.iter().copied().filter(keeps_start))
+}
+
+fn error_with_forms(problem: &str) -> Error {
+    Error::configuration(format!(
+        "{problem}; write `SCHEME://USER:PASSWORD@HOST:PORT/PATH?NAME=VALUE`, `sqlite:PATH` or \
+         `memory:`, with nothing around it; supported schemes: `{}:`",
+        schemes().join(":`, `")
+    ))
 }
 
 /// Whether `scheme` belongs to a built-in backend that is not compiled in.

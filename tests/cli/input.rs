@@ -149,8 +149,8 @@ fn every_duration_warns_about_months() {
 fn compare_does_not_take_a_secret_for_a_name() {
     let sandbox = Sandbox::new();
     for (text, hint) in [
-        ("s3cret:pw@tcp(h)/app", "Go"),
-        ("host=h password=s3cret:1", "libpq"),
+        ("s3cret:pw@tcp(h)/app", "unknown scheme"),
+        ("host=h password=s3cret:1", "no scheme"),
         ("s3cret=a:b", "unknown scheme"),
     ] {
         let output = lockkit(&sandbox, &["compare", text]);

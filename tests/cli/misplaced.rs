@@ -35,41 +35,13 @@ fn a_check_refuses_a_url_unless_it_is_the_key_of_a_job() {
 }
 
 #[test]
-fn a_list_as_one_key_of_a_pool_causes_a_warning() {
+fn a_key_can_start_with_a_hyphen() {
     let sandbox = Sandbox::new();
-    for (keys, warnings) in [
-        (&["gpu:0,gpu:1"][..], 1),
-        (&["gpu:0 gpu:1"], 1),
-        (&["gpu:0\ngpu:1"], 1),
-        (&["gpu:0,", "gpu:1"], 1),
-        (&["gpu:0"], 0),
-        (&["room 1", "room 2"], 0),
+    for (wrong, right, code) in [
+        (&["run", "-42", "--", "true"][..], &["run", "--key=-42", "--", "true"][..], 0),
+        (&["inspect", "-42"], &["inspect", "--", "-42"], 1),
     ] {
-        let output = sandbox.call(&[&["run", "--any"], keys, &["--", "true"]].concat());
-        let found = (output.code, output.warnings_with("is used as one key"));
-        assert_eq!(found, (Some(0), warnings), "{keys:?}: {output:?}");
-    }
-}
-
-#[test]
-fn the_hint_for_a_negative_key_works() {
-    let sandbox = Sandbox::new();
-    for (wrong, hint, right, code) in [
-        (
-            &["run", "-42", "--", "true"][..],
-            "`--key=-42`",
-            &["run", "--key=-42", "--", "true"][..],
-            0,
-        ),
-        (&["inspect", "-42"], "`-- -42`", &["inspect", "--", "-42"], 1),
-    ] {
-        let output = sandbox.call(wrong);
-        assert!(output.code == Some(64) && output.stderr.contains(hint), "{output:?}");
-        assert_eq!(sandbox.call(right).code, Some(code));
-    }
-    for flag in ["--nosuch=1", "--ttl=1s --wait -1"] {
-        let args = format!("run {flag} key -- head -1");
-        let output = sandbox.call(&args.split(' ').collect::<Vec<_>>());
-        assert!(output.code == Some(64) && !output.stderr.contains("is a key"), "{output:?}");
+        assert_eq!(sandbox.call(wrong).code, Some(64), "{wrong:?}");
+        assert_eq!(sandbox.call(right).code, Some(code), "{right:?}");
     }
 }

@@ -31,108 +31,78 @@ fn alternative_schemes_select_their_backend() {
 #[cfg(not(feature = "etcd-no-provider"))]
 #[test]
 fn a_disabled_backend_names_its_feature() {
-    for text in ["etcds://u:s3cret@h", "https://h:2379", "etcdctl --user u:s3cret"] {
-        assert_refused(text, &["feature `etcd`"]);
-    }
+    assert_refused("etcds://u:s3cret@h", &["feature `etcd`"]);
 }
 
-/// The suggested forms come from the backends.
-#[cfg(all(
-    feature = "cp",
-    feature = "redis",
-    feature = "postgres",
-    feature = "mysql",
-    feature = "sqlite"
-))]
-mod hints {
+#[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "sqlite"))]
+mod other_formats {
     use super::assert_refused;
 
-    const POSTGRES: &str = "`postgres://USER:PASSWORD@HOST:PORT/DATABASE`";
-    const MYSQL: &str = "`mysql://USER:PASSWORD@HOST:PORT/DATABASE`";
-    const REDIS: &str = "`redis://:PASSWORD@HOST:PORT`";
-    const SQLITE: &str = "`sqlite:/PATH/TO/FILE`";
+    const FORMS: [&str; 3] = ["`SCHEME://USER:PASSWORD@HOST:PORT", "`sqlite:PATH`", "`postgres:`"];
 
     #[test]
-    fn other_formats_get_the_equivalent_url() {
-        let cases: &[(&str, &[&str])] = &[
-            ("jdbc:postgresql://h/app?user=u&password=s3cret#", &["`jdbc:`", POSTGRES]),
-            ("jdbc:mariadb://h/app?password=s3cret", &[MYSQL]),
-            ("jdbc:sqlite:a.db", &[SQLITE]),
-            ("postgresql+psycopg2://u:s3cret@h/app", &[POSTGRES]),
-            ("mysql+pymysql://u:s3cret@h/app", &[MYSQL]),
-            ("sqlite+aiosqlite:///a.db", &[SQLITE]),
-            ("host=::1 port=5432 password='s3cret;a,b'", &["libpq", POSTGRES]),
-            ("password = s3cret dbname = app", &["libpq"]),
-            ("s3cret:s3cret@tcp(h:3306)/app?parseTime=true", &["Go", MYSQL]),
-            ("mysql:s3cret@/app", &["Go", MYSQL]),
-            ("mysql:host=h;dbname=app;password=s3cret", &["PDO", MYSQL]),
-            ("h.example:6380,password=s3cret=,ssl=True", &["StackExchange", REDIS, "rediss://"]),
-            ("redis:6379,password=s3cret", &["StackExchange"]),
-            ("Host=h;Username=u;Password=s3cret", &["ADO.NET", POSTGRES]),
-            ("Server=h;Database=app;Uid=u;Pwd=s3cret;", &["ADO.NET", MYSQL]),
-            ("Data Source=a.db;Password=s3cret", &["ADO.NET", SQLITE]),
-            ("http://a:2379,http://b:2379", &["`etcd://HOST"]),
-            ("https://u:s3cret@a:2379", &["`etcds://HOST"]),
-            ("tcp://h:6379", &[REDIS]),
-            ("file:./a.db", &[SQLITE]),
-        ];
-        cases.iter().for_each(|(text, parts)| assert_refused(text, parts));
-    }
-
-    #[test]
-    fn a_missing_scheme_is_guessed_from_the_port_or_path() {
-        for (text, form) in [
-            ("127.0.0.1:6379", REDIS),
-            ("redis:6379", REDIS),
-            ("a:26379,b:26379", "`redis+sentinel://"),
-            ("a:2379, [::1]:2379", "`etcd://"),
-            ("a:2181,b:2181/app", "`zk://"),
-            ("s3cret:s3cret@h:5432/app", POSTGRES),
-            ("h:3306", MYSQL),
-            ("localhost:4711", "`redis://`, `etcd://`, `zk://`"),
-            ("/var/lib/locks", SQLITE),
-            ("locks.sqlite3", SQLITE),
-            (":memory:", "`memory:`"),
-            ("/run/redis.sock", "`redis+unix://"),
+    fn one_error_lists_the_forms_and_quotes_no_password() {
+        for text in [
+            "jdbc:postgresql://h/app?user=u&password=s3cret#",
+            "jdbc:mariadb://h/app?password=a&s3cret=1&s3cret=2",
+            "postgresql+psycopg2://u:s3cret@h/app",
+            "sqlite+aiosqlite:///a.db",
+            "host=::1 port=5432 password='s3cret;a,b'",
+            "password = s3cret dbname = app",
+            "password=s3cret://a",
+            "s3cret:s3cret@tcp(h:3306)/app?parseTime=true",
+            "u:a?s3cret_timeout=5M&b=@tcp(h)/app",
+            "mysql:s3cret@/app",
+            "mysql:host=h;dbname=app;password=s3cret",
+            "h.example:6380,password=s3cret=,ssl=True",
+            "redis:6379,password=a?s3cret=1&s3cret=2",
+            "Server=h;Database=app;Uid=u;Pwd=s3cret;",
+            "https://u:s3cret@a:2379",
+            "file:./a.db",
+            "127.0.0.1:6379",
+            "redis:6379",
+            "s3cret:s3cret@h:5432/app",
+            "/var/lib/locks",
+            ":memory:",
+            "\"postgres://u:s3cret@h/app\"",
+            "REDIS_URL=redis://:s3cret@h",
+            "redis-cli --tls -u redis://default:s3cret@h",
+            "psql 'postgresql://u:s3cret@h/app'",
+            "$s3cret",
         ] {
-            assert_refused(text, &["no scheme", form]);
+            assert_refused(text, &FORMS);
         }
     }
 
     #[test]
-    fn text_around_a_url_is_identified() {
-        for (text, hint) in [
-            ("\"postgres://u:s3cret@h/app\"", "quotes"),
-            ("'redis://:s3cret@h'", "quotes"),
-            ("REDIS_URL=redis://:s3cret@h", "`NAME=`"),
-            ("export URL=\"sqlite:a.db\"", "`NAME=`"),
-            ("redis-cli --tls -u redis://default:s3cret@h", REDIS),
-            ("psql 'postgresql://u:s3cret@h/app'", POSTGRES),
-            ("$s3cret", "unexpanded"),
-            ("${DATABASE_URL}", "unexpanded"),
-            ("%REDIS_URL%", "unexpanded"),
-            ("memory:?ttl=${s3cret}", "does not expand variables"),
-        ] {
-            assert_refused(text, &[hint]);
+    fn the_url_of_a_backend_keeps_that_backends_error() {
+        for text in ["REDIS://h?tll=5s", "redis+unix:/a?tll=5s", "sqlite:a.db?tll=5s"] {
+            assert_refused(text, &["did you mean `ttl`?"]);
         }
-        let warnings = lockkit::open("memory:${NAME}").unwrap().core().warnings();
-        assert!(warnings[0].contains("does not expand variables"), "{warnings:?}");
     }
 
     #[test]
     fn a_misspelled_scheme_gets_a_suggestion_that_keeps_tls() {
-        for (text, hint) in [
+        for (text, expected) in [
             ("postgress://u:s3cret@h", "did you mean `postgres:`?"),
             ("redis-sentinel://:s3cret@h/main", "did you mean `redis+sentinel:`?"),
             ("redis+clustre://h", "did you mean `redis+cluster:`?"),
             ("sqlit:a.db", "did you mean `sqlite:`?"),
-            ("rediss+cluster://:s3cret@h", "`?tls=true`"),
-            ("redis+tls://:s3cret@h", "`rediss://"),
-            ("s3cret:s3cret", "unknown scheme; supported schemes"),
+            ("rediss+cluster://:s3cret@h", "unknown scheme `rediss+cluster:`; write"),
+            ("valkeys+sentinel://:s3cret@h", "unknown scheme `valkeys+sentinel:`; write"),
+            ("redis+tls://:s3cret@h", "unknown scheme `redis+tls:`; write"),
+            ("s3cret:s3cret", "unknown scheme; write"),
         ] {
-            assert_refused(text, &[hint]);
+            assert_refused(text, &[expected]);
         }
     }
+}
+
+#[test]
+fn an_unexpanded_variable_warns() {
+    assert_refused("memory:?ttl=${s3cret}", &["does not expand variables"]);
+    let warnings = lockkit::open("memory:${NAME}").unwrap().core().warnings();
+    assert!(warnings[0].contains("does not expand variables"), "{warnings:?}");
 }
 
 #[test]

@@ -53,8 +53,6 @@ pub struct Descriptor {
     /// Whether `names=raw` rejects ordinary keys, such as the test keys of `lockkit doctor`.
     #[doc(hidden)]
     pub restricts_raw_names: bool,
-    #[doc(hidden)]
-    pub hints: &'static [Hint],
 }
 
 impl Descriptor {
@@ -71,19 +69,6 @@ impl Descriptor {
             default_port: |_| None,
             connections: None,
             restricts_raw_names: false,
-            hints: &[],
         }
     }
-}
-
-/// A URL form that errors suggest for another tool's connection string.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy)]
-pub struct Hint {
-    /// The URL with placeholders, in backticks.
-    pub form: &'static str,
-    /// The names that lockkit and other tools have for this kind of server.
-    pub schemes: &'static [&'static str],
-    /// The ports that suggest this form if the scheme is missing.
-    pub ports: &'static [u16],
 }

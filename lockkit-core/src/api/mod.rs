@@ -31,7 +31,7 @@ pub use self::acquire::{Acquire, TryAcquire};
 pub use self::admin::{possible_data_loss, read_watermarks};
 pub use self::bare::Bare;
 pub use self::core::Core;
-pub use self::descriptor::{Descriptor, Hint};
+pub use self::descriptor::Descriptor;
 pub use self::grace::{GracePeriod, SHORT_GRACE_PERIOD};
 pub use self::guard::{Guard, Interrupted};
 pub use self::guards::Guards;

@@ -3,30 +3,16 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use crc::{CRC_16_XMODEM, Crc};
+
 /// The number of hash slots in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
 /// The slot of a key or of a sharded channel.
 pub fn of(key: &[u8]) -> u16 {
-    let mut crc = 0_u16;
-    for byte in hashed_part(key) {
-        crc = (crc << 8) ^ CRC_TABLE[usize::from((crc >> 8) ^ u16::from(*byte))];
-    }
-    crc % SLOTS
+    static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+    CRC.checksum(hashed_part(key)) % SLOTS
 }
-
-/// The CRC-16 (XMODEM) of each byte. Every acquire computes a slot.
-static CRC_TABLE: [u16; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0_u16;
-    while byte < 256 {
-        // Divides by the polynomial x^16 + x^12 + x^5 + 1, and keeps the remainder.
-        let quotient = byte ^ (byte >> 4);
-        table[byte as usize] = (quotient << 12) ^ (quotient << 5) ^ quotient;
-        byte += 1;
-    }
-    table
-};
 
 /// The key's hash tag, which is the text between the first `{` and the next `}`. The whole key is
 /// hashed if that text is missing or empty.

@@ -94,14 +94,13 @@ impl fmt::Debug for ConnectOptions {
 fn parse_login(params: &mut Params, authority: &Authority) -> Result<Login> {
     let (username, password) = authority.user(params)?;
     let mut or_parameter = |what: &str, value: Option<String>, name: &'static str| {
-        let taken = params.take_for_driver(|other| other == name).pop();
-        params.ignore(&[name]);
-        match (value, taken) {
-            (Some(_), Some(_)) => Err(Error::configuration(format!(
+        let taken = params.take_foreign(name);
+        if value.is_some() && taken.is_some() {
+            return Err(Error::configuration(format!(
                 "the {what} is given twice; remove the URL parameter `{name}`"
-            ))),
-            (value, taken) => Ok(value.or(taken.map(|(_, value)| value))),
+            )));
         }
+        Ok(value.or(taken))
     };
     let username = or_parameter("user", username, "user")?.filter(|name| !name.is_empty());
     let password = or_parameter("password", password, "pass")?;

@@ -1,7 +1,6 @@
 //! URL parameters of other Redis clients that lockkit ignores or refuses.
 
-use lockkit_core::Result;
-use lockkit_core::url::Params;
+use lockkit_core::url::Foreign;
 
 /// Settings for another client's pool, retries, timeouts, buffers and name.
 #[rustfmt::skip]
@@ -24,42 +23,45 @@ const HARMLESS: &[&str] = &[
     "clientName", "libraryName", "libraryVersion",
 ];
 
-/// Parameters that affect security or select other locks, each with the reason for refusing them.
-const REFUSED: &[(&[&str], &str)] = &[
-    (&["ssl_ca_path", "ssl_ca_data"], "put the certificates in one PEM file and set `tls_ca`"),
-    (
+/// The refused parameters affect security, or select other locks.
+pub(super) const PARAMETERS: &[Foreign] = &[
+    Foreign::ignored(HARMLESS),
+    // The RESP versions of the `redis` crate. Both work with the same servers and locks, so lockkit
+    // keeps using RESP2, which Redis 5 needs.
+    Foreign::refused(&["protocol"], "write `2`, `resp2`, `3` or `resp3`")
+        .unless(&["2", "resp2", "3", "resp3"]),
+    Foreign::refused(
+        &["ssl_ca_path", "ssl_ca_data"],
+        "put the certificates in one PEM file and set `tls_ca`",
+    ),
+    Foreign::refused(
         &["ssl_password"],
         "an encrypted private key cannot be read; set `tls_key` to a decrypted one",
     ),
-    (
+    Foreign::refused(
         &["ssl_min_version", "ssl_ciphers"],
         "connections use TLS 1.2 or 1.3 with the cipher suites of rustls; restrict them on the \
          server",
     ),
-    (
+    Foreign::refused(
         &["ssl_validate_ocsp", "ssl_validate_ocsp_stapled", "ssl_ocsp_expected_cert"],
         "lockkit does not check whether a certificate is revoked",
     ),
-    (
+    Foreign::refused(
         &["ssl_include_verify_flags", "ssl_exclude_verify_flags"],
         "these are OpenSSL flags, and lockkit uses rustls",
     ),
-    (&["credential_provider"], "use `password_file`, or set a credentials provider in code"),
-    (&["keyPrefix"], "use `prefix`, which replaces the default prefix `lockkit:`"),
-    (&["addr"], "list the hosts before the path, as in `redis+cluster://host,host`"),
-    (
+    Foreign::refused(
+        &["credential_provider"],
+        "use `password_file`, or set a credentials provider in code",
+    ),
+    Foreign::refused(&["keyPrefix"], "use `prefix`, which replaces the default prefix `lockkit:`"),
+    Foreign::refused(
+        &["addr"],
+        "list the hosts before the path, as in `redis+cluster://host,host`",
+    ),
+    Foreign::refused(
         &["master_name", "sentinelMasterId"],
         "name the primary in the path, as in `redis+sentinel://host,host,host/name`",
     ),
 ];
-
-/// The RESP versions of the `redis` crate. Both work with the same servers and locks, so lockkit
-/// keeps using RESP2, which Redis 5 needs.
-const PROTOCOLS: [(&str, ()); 4] = [("2", ()), ("resp2", ()), ("3", ()), ("resp3", ())];
-
-/// Discards the harmless parameters, and fails on those that cannot be honoured.
-pub(super) fn screen(params: &mut Params) -> Result<()> {
-    params.ignore(HARMLESS);
-    params.choice("protocol", &PROTOCOLS)?;
-    REFUSED.iter().try_for_each(|(names, reason)| params.refuse(names, reason))
-}

@@ -40,7 +40,7 @@ impl Config {
 pub(crate) fn parse_url(url: &ConnectUrl) -> Result<Config> {
     let location = Location::of(url)?;
     let mut params = url.clone().into_params();
-    foreign::screen(&mut params)?;
+    params.screen(foreign::PARAMETERS)?;
     let settings = Settings::default().read(&mut params)?;
     let connect = ConnectOptions::parse(&mut params, &location)?;
     let options = parse_options(&mut params, &location.servers)?;

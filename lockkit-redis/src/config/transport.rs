@@ -96,14 +96,14 @@ pub(super) fn parse(
 
 /// Returns whether the URL turns certificate verification on or off, or `None` if it does neither.
 fn verification(params: &mut Params) -> Result<Option<bool>> {
-    let verify_peer = take_foreign(params, "verifyPeer");
+    let verify_peer = params.take_foreign("verifyPeer");
     let chain_only = verify_peer.as_ref().is_some_and(|value| value.eq_ignore_ascii_case("ca"));
-    let check_host = take_foreign(params, "ssl_check_hostname");
+    let check_host = params.take_foreign("ssl_check_hostname");
     let check_host = keyword("ssl_check_hostname", check_host, BOOLEAN)?;
     let skips = [
         keyword("tls_insecure", params.text("tls_insecure")?, BOOLEAN)?,
-        keyword("skip_verify", take_foreign(params, "skip_verify"), BOOLEAN)?,
-        keyword("ssl_cert_reqs", take_foreign(params, "ssl_cert_reqs"), CERT_REQS)?,
+        keyword("skip_verify", params.take_foreign("skip_verify"), BOOLEAN)?,
+        keyword("ssl_cert_reqs", params.take_foreign("ssl_cert_reqs"), CERT_REQS)?,
         keyword("verifyPeer", verify_peer, VERIFY_PEER)?,
     ];
     let off = skips.contains(&Some(true));
@@ -122,13 +122,6 @@ fn verification(params: &mut Params) -> Result<Option<bool>> {
         ));
     }
     Ok((on || off).then_some(on))
-}
-
-/// Takes another client's parameter. It is suggested for a typo, but not listed as supported.
-fn take_foreign(params: &mut Params, name: &'static str) -> Option<String> {
-    let taken = params.take_for_driver(|other| other == name).pop();
-    params.ignore(&[name]);
-    taken.map(|(_, value)| value)
 }
 
 /// Looks up `value` regardless of case.

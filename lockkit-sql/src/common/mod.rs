@@ -1,6 +1,5 @@
 //! Types and decisions that SQLite and the database servers share. Nothing here does I/O.
 
-pub(crate) mod hex;
 pub(crate) mod snapshot;
 pub(crate) mod strategy;
 pub(crate) mod table;

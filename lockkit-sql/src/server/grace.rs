@@ -15,7 +15,6 @@ use crate::server::config::options::SqlOptions;
 use crate::server::deployment::incarnation::{Found, Records};
 use crate::server::driver::connection::{Request, Row};
 use crate::server::error::{Code, SqlErrorExt};
-use crate::server::format::hex::decode_bytes;
 use crate::server::format::sightings;
 use crate::server::pool::PooledConnection;
 use crate::server::watermark::Watermarks;
@@ -187,7 +186,7 @@ fn aged(incarnation: Incarnation, at: BootInstant) -> Incarnation {
 fn decode(rows: &[Row]) -> Vec<Sighting> {
     let decode = |row: &Row| {
         let value = row.int(1).ok()?.try_into().ok()?;
-        let name = decode_bytes(&row.ascii(0).ok()?)?;
+        let name = hex::decode(&*row.ascii(0).ok()?).ok()?;
         Sighting::parse(str::from_utf8(name.strip_prefix(sightings::PREFIX)?).ok()?, value)
     };
     rows.iter().filter_map(decode).collect()

@@ -20,7 +20,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::server::client::Client;
 use crate::server::driver::connection::Request;
 use crate::server::driver::tls::handshake;
-use crate::server::format::hex::push_hex;
 
 /// Routes notifications to the waiters of one client, by key.
 #[derive(Debug)]
@@ -103,9 +102,7 @@ impl Listener for Channel {
 
 /// The notification payload for `key`, as the release statements encode it.
 fn topic(key: &Key) -> String {
-    let mut text = String::new();
-    push_hex(&mut text, key.as_str().as_bytes());
-    text
+    hex::encode(key.as_str())
 }
 
 struct Receiver {

@@ -16,7 +16,6 @@ use crate::server::driver::connection::{QueryResult, Request, Row};
 use crate::server::driver::probe::Queryable;
 use crate::server::error::{Code, SqlError, malformed, missing_schema, read_only};
 use crate::server::format::dialect::{Dialect, WRITABLE};
-use crate::server::format::hex::decode_bytes;
 use crate::server::format::statement::Statement;
 use crate::server::format::watermark as sql;
 use crate::server::pool::PooledConnection;
@@ -82,7 +81,7 @@ impl Watermarks {
             self.select(|table| sql::list(self.client.dialect, table, range), deadline).await?;
         visibility.warn_if_partial(&self.core);
 
-        let decode = |row: &Row| Ok(decode_bytes(&row.ascii(0)?).unwrap_or_default());
+        let decode = |row: &Row| Ok(hex::decode(&*row.ascii(0)?).unwrap_or_default());
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(malformed)
     }
 

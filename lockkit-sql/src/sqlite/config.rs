@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use lockkit_core::support::redact_path;
-use lockkit_core::url::{ConnectUrl, Params, decode};
+use lockkit_core::url::{ConnectUrl, Foreign, Params, decode};
 use lockkit_core::{Error, Names, Result, Settings};
 
 use crate::common::strategy::Strategy;
@@ -51,7 +51,8 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
     let path = decode("the path", rest.strip_prefix("//").unwrap_or(rest))?;
     let mut params = url.clone().into_params();
     refuse_unexpanded(&path)?;
-    let may_create = read_driver_parameters(&mut params)?;
+    params.screen(FOREIGN)?;
+    let may_create = read_mode(&mut params)?;
     let settings = Settings::default().read(&mut params)?;
     let defaults = SqliteOptions::default();
     let options = SqliteOptions {
@@ -75,30 +76,30 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
     Ok(Config { path, settings, options, create })
 }
 
-/// Takes the parameters of sqlx and other libraries. Returns whether `mode` allows creating the
-/// file.
-fn read_driver_parameters(params: &mut Params) -> Result<bool> {
-    const READ_ONLY: &str = "locks need write access";
+const READ_ONLY: &str = "locks need write access";
+const DEFAULT_VFS: &str = if cfg!(windows) { "win32" } else { "unix" };
+
+/// The parameters of sqlx and other libraries.
+const FOREIGN: &[Foreign] = &[
+    // These tune the application's own connections.
+    Foreign::ignored(&["connection_limit", "pool_timeout", "socket_timeout", "check_same_thread"]),
+    // lockkit's connections always have private caches, which works beside a shared one.
+    Foreign::refused(&["cache"], "write `private` or `shared`").unless(&["private", "shared"]),
+    Foreign::refused(&["nolock"], "without file locks, two processes could acquire the same key"),
+    Foreign::refused(&["immutable"], READ_ONLY).unless(&["false"]),
+    Foreign::refused(
+        &["vfs"],
+        "SQLite's other VFSes do not share file locks with the default one; for a custom VFS that \
+         does, create the client from the application's pool",
+    )
+    .unless(&[DEFAULT_VFS]),
+];
+
+/// Takes `mode`, and returns whether it allows creating the file.
+fn read_mode(params: &mut Params) -> Result<bool> {
     let refuse = |what: &str, reason: &str| {
         Err(Error::configuration(format!("{what} is not supported: {reason}")))
     };
-    // These tune the application's own connections.
-    params.ignore(&["connection_limit", "pool_timeout", "socket_timeout", "check_same_thread"]);
-    params.refuse(&["nolock"], "without file locks, two processes could acquire the same key")?;
-    // lockkit's connections always have private caches, which works beside a shared one.
-    params.choice("cache", &[("private", ()), ("shared", ())])?;
-    let booleans = [("true", true), ("1", true), ("false", false), ("0", false)];
-    if params.choice("immutable", &booleans)? == Some(true) {
-        return refuse("`immutable=true`", READ_ONLY);
-    }
-    let default_vfs = if cfg!(windows) { "win32" } else { "unix" };
-    if params.text("vfs")?.is_some_and(|vfs| vfs != default_vfs) {
-        return refuse(
-            &format!("a `vfs` other than `{default_vfs}`"),
-            "SQLite's other VFSes do not share file locks with the default one; for a custom VFS \
-             that does, create the client from the application's pool",
-        );
-    }
     match params.text("mode")?.as_deref() {
         None | Some("rwc") => Ok(true),
         Some("rw") => Ok(false),

@@ -131,13 +131,9 @@ fn accepts(handler: &str, path: &Path, header: &[u8]) -> bool {
     let Some(magic) = value("magic ") else { return false };
     let offset = value("offset ").and_then(|offset| offset.parse().ok()).unwrap_or(0);
     let bytes = header.iter().copied().chain(std::iter::repeat(0)).skip(offset);
-    let mask = decode_hex(value("mask ").unwrap_or_default()).chain(std::iter::repeat(u8::MAX));
-    decode_hex(magic).zip(bytes).zip(mask).all(|((magic, byte), mask)| (magic ^ byte) & mask == 0)
-}
-
-fn decode_hex(text: &str) -> impl Iterator<Item = u8> {
-    let pairs = text.as_bytes().chunks(2);
-    pairs.filter_map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
+    let decode = |digits| hex::decode(digits).unwrap_or_default().into_iter();
+    let mask = decode(value("mask ").unwrap_or_default()).chain(std::iter::repeat(u8::MAX));
+    decode(magic).zip(bytes).zip(mask).all(|((magic, byte), mask)| (magic ^ byte) & mask == 0)
 }
 
 #[cfg(test)]

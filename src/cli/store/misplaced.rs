@@ -1,6 +1,7 @@
-//! Recognizes a key or prefix that was probably meant as something else.
+//! Recognizes the URL of a store in place of a key or prefix.
 //!
-//! Any text is a valid key, so these mistakes only cause warnings.
+//! Without `--url`, the command would report a free key or an empty list from another store. Any
+//! text is a valid key, so this mistake only causes a warning.
 
 use lockkit_core::url::{ConnectUrl, redact_input};
 
@@ -45,21 +46,6 @@ fn is_store_url(text: &str) -> bool {
         Ok(backend) if backend.has_path => is_file,
         Ok(_) => is_address,
         Err(_) => is_address && registry::is_disabled(url.scheme()),
-    }
-}
-
-/// Warns if one of the keys of `--any` looks like a list of keys.
-pub(crate) fn warn_about_lists(keys: &[String]) {
-    let is_list = |key: &&String| {
-        key.contains([',', ';', '\n']) || (keys.len() == 1 && key.contains(char::is_whitespace))
-    };
-    if let Some(key) = keys.iter().find(is_list) {
-        let warning = format!(
-            "`{}` is used as one key; give --any each key as an argument of its own, as in \
-             `--any gpu:0 gpu:1`",
-            redact_input(key)
-        );
-        warnings::print_once(warning.into());
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod authority;
 mod connections;
+mod foreign;
 mod params;
 mod tls;
 mod tls_cache;
@@ -19,6 +20,7 @@ use crate::util::is_password;
 
 pub use authority::{Address, Authority};
 pub use connections::{Connections, Protection};
+pub use foreign::{Foreign, keyword};
 pub use params::{Params, closest, months_warning};
 pub use tls::{TlsFiles, TlsPem};
 pub use tls_cache::TlsCache;
@@ -68,11 +70,11 @@ impl ConnectUrl {
         }
         let scheme = scheme.to_ascii_lowercase();
         let is_redis = ["redis", "valkey", "redlock"].iter().any(|name| scheme.starts_with(name));
-        let (rest, fragment) = match rest.strip_suffix("#insecure").filter(|_| is_redis) {
+        let (rest, fragment) = match rest.strip_suffix("#insecure") {
             // Without TLS, the `redis` crate ignores the fragment.
             Some(rest) if matches!(scheme.as_str(), "redis" | "valkey") => (rest, ""),
-            Some(rest) => (rest, "&tls_insecure=true"),
-            None => (rest, ""),
+            Some(rest) if is_redis => (rest, "&tls_insecure=true"),
+            _ => (rest, ""),
         };
         if rest.contains('#') {
             return Err(Error::configuration(

@@ -100,6 +100,14 @@ impl Params {
         taken.map(|pair| (pair.name, pair.form_value)).collect()
     }
 
+    /// Takes another library's parameter, decoded as by [`take_for_driver`](Self::take_for_driver).
+    /// [`finish`](Self::finish) suggests `name` for a typo, but does not list it as supported.
+    pub fn take_foreign(&mut self, name: &'static str) -> Option<String> {
+        self.tolerated.push(name);
+        let at = self.position(name)?;
+        Some(self.pairs.remove(at).form_value)
+    }
+
     /// Renames the parameters in `aliases` to `name`. Call it before taking `name`.
     ///
     /// # Errors
@@ -271,8 +279,8 @@ fn starts_second_query(pair: &str) -> bool {
 impl fmt::Debug for Params {
     /// Omits values, which may be secret. Also omits names if they may be part of a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.pairs.iter().map(|pair| &pair.name).filter(|_| !self.may_split_password);
-        f.debug_set().entries(names).finish()
+        let shown = if self.may_split_password { &[] } else { self.pairs.as_slice() };
+        f.debug_set().entries(shown.iter().map(|pair| &pair.name)).finish()
     }
 }
 

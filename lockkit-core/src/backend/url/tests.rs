@@ -180,6 +180,32 @@ fn aliases_must_agree_and_ignored_parameters_are_suggested() {
 }
 
 #[test]
+fn foreign_parameters_are_ignored_or_refused_by_value() {
+    const TABLE: &[Foreign] = &[
+        Foreign::ignored(&["pool_size"]),
+        Foreign::refused(&["crl", "crl_dir"], "no revocation"),
+        Foreign::refused(&["role"], "no replicas").unless(&["read-write", "false"]),
+    ];
+    let read = |query| {
+        let mut p = params(&format!("a:?{query}"));
+        p.screen(TABLE)?;
+        p.finish("a")
+    };
+
+    for query in ["pool_size=s3cret", "crl=", "role=READ_WRITE", "role=0"] {
+        read(query).unwrap();
+    }
+    for (query, expected) in [
+        ("crl_dir=s3cret", "`crl_dir` is not supported: no revocation"),
+        ("role=s3cret", "`role` is not supported with this value: no replicas"),
+        ("pool_sise=1", "(did you mean `pool_size`?); supported parameters: none"),
+    ] {
+        let error = read(query).unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("s3cret"), "{query}: {error}");
+    }
+}
+
+#[test]
 fn a_plus_is_a_space_only_for_drivers() {
     let mut p = params("a:?options=-c+a%2B&prefix=a+b&options=-c+b&options[c]=1");
     let values: Vec<_> =

@@ -212,31 +212,28 @@ fn postgres(
         None if written.iter().any(|host| host.port.is_some()) => {
             written.iter().map(|host| host.port).collect()
         }
-        // lockkit 0.1.0 uses the default port here, and all versions must select the same locks.
-        None if names_tcp_host => {
-            if env("PGPORT").is_some_and(|port| parse_port(&port) != Some(Some(default_port))) {
-                warnings.push(PGPORT_IGNORED.to_owned());
+        None => {
+            let ports = variable_list(env, "PGPORT", parse_port, PORTS)?;
+            // libpq would use `PGPORT`, and lockkit 0.1 the default port. Those have different locks.
+            if names_tcp_host && ports.iter().flatten().any(|port| *port != default_port) {
+                return Err(Error::configuration(
+                    "the URL's host has no port, and environment variable `PGPORT` is not 5432, so \
+                     clients could select different servers; write the port in the URL",
+                ));
             }
-            vec![None]
+            ports
         }
-        None => match variable_list(env, "PGPORT", parse_port, PORTS) {
-            Err(_) if socket.is_some() => {
-                warnings.push(PGPORT_INVALID.to_owned());
-                vec![None]
-            }
-            ports => ports?,
-        },
     };
 
     if let Some(socket) = socket {
-        let mut port = ports.first().copied().flatten().unwrap_or(default_port);
-        // For the same reason, a server on the default port takes precedence over `PGPORT`.
+        let port = ports.first().copied().flatten().unwrap_or(default_port);
+        // Here too, lockkit 0.1 would select the server on the default port.
         let is_implicit = !has_port_parameter && !names_tcp_host;
-        if is_implicit && port != default_port {
-            warnings.push(AMBIGUOUS_SOCKET.to_owned());
-            if libpq::has_socket(&socket, default_port) {
-                port = default_port;
-            }
+        if is_implicit && port != default_port && libpq::has_socket(&socket, default_port) {
+            return Err(Error::configuration(
+                "the directory in `socket` has a server on port 5432, but another port is \
+                 configured, so clients could select different servers; select one with `port=`",
+            ));
         }
         return Ok(vec![Endpoint::Socket(socket.into(), port)]);
     }
@@ -277,15 +274,6 @@ fn postgres(
     });
     Ok(endpoints.collect())
 }
-
-const PGPORT_IGNORED: &str = "environment variable `PGPORT` is ignored: a host without a port in \
-                              the URL means port 5432; write the port in the URL";
-
-const PGPORT_INVALID: &str = "environment variable `PGPORT` is ignored: it is not a port number";
-
-const AMBIGUOUS_SOCKET: &str = "with `socket`, a server on port 5432 takes precedence over the \
-                                configured port if it is running, so clients may select different \
-                                servers; select one with `port=`";
 
 const PGHOSTADDR_IGNORED: &str = "environment variable `PGHOSTADDR` is ignored: it does not have \
                                   one IP address for each host";

@@ -1,11 +1,7 @@
 //! Parameters of other drivers, ORMs and providers that lockkit does not apply: each one is either
 //! harmless or refused.
 
-use lockkit_core::url::Params;
-use lockkit_core::{Error, Result};
-
-use super::parameter::Parameter;
-use crate::server::format::dialect::Dialect;
+use lockkit_core::url::Foreign;
 
 /// These tune an application's own pool, sessions or type mapping. lockkit configures its own
 /// connections, and its statements rely on that.
@@ -67,30 +63,6 @@ const HARMLESS_MYSQL: &[&str] = &[
     "prepStmtCacheSize", "prepStmtCacheSqlLimit", "useServerPrepStmts", "tinyInt1isBit",
 ];
 
-/// A parameter that is refused unless it has one of the `harmless` values.
-pub(super) struct Unsupported {
-    name: &'static str,
-    /// libpq's environment variable with the same meaning.
-    pub(super) variable: Option<&'static str>,
-    /// As [`keyword`](super::parameter::keyword) spells them.
-    pub(super) harmless: &'static [&'static str],
-    reason: &'static str,
-}
-
-const fn refused(name: &'static str, reason: &'static str) -> Unsupported {
-    Unsupported { name, variable: None, harmless: &[], reason }
-}
-
-impl Unsupported {
-    const fn unless(self, harmless: &'static [&'static str]) -> Self {
-        Self { harmless, ..self }
-    }
-
-    const fn or_variable(self, name: &'static str) -> Self {
-        Self { variable: Some(name), ..self }
-    }
-}
-
 const CHANNEL_BINDING: &str = "the SQL driver has no channel binding; remove the parameter, and \
                                authenticate the server with `sslmode=verify-full`";
 const GSS: &str = "the SQL driver has no GSSAPI encryption; use `sslmode=verify-full`";
@@ -115,46 +87,37 @@ const PRIMARY: &str = "locks need the primary, which lockkit finds among the hos
 const SERVER_KEY: &str =
     "the SQL driver cannot pin the server's RSA key; use `sslmode=verify-full`";
 
-pub(super) const UNSUPPORTED_POSTGRES: &[Unsupported] = &[
-    refused("channel_binding", CHANNEL_BINDING)
-        .unless(&["disable", "prefer"])
-        .or_variable("PGCHANNELBINDING"),
-    refused("channelBinding", CHANNEL_BINDING).unless(&["disable", "prefer"]),
-    refused("gssencmode", GSS).unless(&["disable", "prefer"]).or_variable("PGGSSENCMODE"),
-    refused("gssEncMode", GSS).unless(&["disable", "allow", "prefer"]),
-    refused("require_auth", AUTH_METHOD).or_variable("PGREQUIREAUTH"),
-    refused("requirepeer", PEER).or_variable("PGREQUIREPEER"),
+pub(super) const POSTGRES: &[Foreign] = &[
+    Foreign::ignored(HARMLESS),
+    Foreign::ignored(HARMLESS_POSTGRES),
+    Foreign::refused(&["channel_binding", "channelBinding"], CHANNEL_BINDING)
+        .unless(&["disable", "prefer"]),
+    Foreign::refused(&["gssencmode"], GSS).unless(&["disable", "prefer"]),
+    Foreign::refused(&["gssEncMode"], GSS).unless(&["disable", "allow", "prefer"]),
+    Foreign::refused(&["require_auth"], AUTH_METHOD),
+    Foreign::refused(&["requirepeer"], PEER),
     // A service definition can contain any TLS setting.
-    refused("service", SERVICE).or_variable("PGSERVICE"),
-    refused("sslcertmode", CERT_MODE).unless(&["allow"]).or_variable("PGSSLCERTMODE"),
-    refused("sslcrl", REVOCATION).or_variable("PGSSLCRL"),
-    refused("sslcrldir", REVOCATION).or_variable("PGSSLCRLDIR"),
-    refused("ssl_min_protocol_version", TLS_VERSION)
-        .unless(&["tlsv1", "tlsv1.1", "tlsv1.2"])
-        .or_variable("PGSSLMINPROTOCOLVERSION"),
-    refused("ssl_max_protocol_version", TLS_VERSION)
-        .unless(&["tlsv1.3"])
-        .or_variable("PGSSLMAXPROTOCOLVERSION"),
-    refused("sslsni", SNI).unless(&["true"]).or_variable("PGSSLSNI"),
-    refused("sslpassword", PEM_ONLY),
-    refused("sslidentity", PEM_ONLY),
-    refused("sslfactory", PEM_ONLY),
-    refused("oauth_issuer", PASSWORDS_ONLY),
-    refused("oauth_client_id", PASSWORDS_ONLY),
-    refused("oauth_client_secret", PASSWORDS_ONLY),
-    refused("oauth_scope", PASSWORDS_ONLY),
-    refused("scram_client_key", PASSWORDS_ONLY),
-    refused("scram_server_key", PASSWORDS_ONLY),
-    refused("min_protocol_version", "the SQL driver uses protocol 3.0").unless(&["3.0"]),
-    refused("replication", "locks need an ordinary session; remove the parameter")
+    Foreign::refused(&["service"], SERVICE),
+    Foreign::refused(&["sslcertmode"], CERT_MODE).unless(&["allow"]),
+    Foreign::refused(&["sslcrl", "sslcrldir"], REVOCATION),
+    Foreign::refused(&["ssl_min_protocol_version"], TLS_VERSION)
+        .unless(&["tlsv1", "tlsv1.1", "tlsv1.2"]),
+    Foreign::refused(&["ssl_max_protocol_version"], TLS_VERSION).unless(&["tlsv1.3"]),
+    Foreign::refused(&["sslsni"], SNI).unless(&["true"]),
+    Foreign::refused(&["sslpassword", "sslidentity", "sslfactory"], PEM_ONLY),
+    Foreign::refused(&["oauth_issuer", "oauth_client_id", "oauth_client_secret"], PASSWORDS_ONLY),
+    Foreign::refused(&["oauth_scope", "scram_client_key", "scram_server_key"], PASSWORDS_ONLY),
+    Foreign::refused(&["min_protocol_version"], "the SQL driver uses protocol 3.0")
+        .unless(&["3.0"]),
+    Foreign::refused(&["replication"], "locks need an ordinary session; remove the parameter")
         .unless(&["false"]),
-    refused("target_session_attrs", PRIMARY).unless(&[
+    Foreign::refused(&["target_session_attrs"], PRIMARY).unless(&[
         "any",
         "read-write",
         "primary",
         "prefer-standby",
     ]),
-    refused("targetServerType", PRIMARY).unless(&[
+    Foreign::refused(&["targetServerType"], PRIMARY).unless(&[
         "any",
         "primary",
         "master",
@@ -163,47 +126,17 @@ pub(super) const UNSUPPORTED_POSTGRES: &[Unsupported] = &[
     ]),
 ];
 
-const UNSUPPORTED_MYSQL: &[Unsupported] = &[
-    refused("ssl-crl", REVOCATION),
-    refused("ssl-crlpath", REVOCATION),
-    refused("ssl-cipher", TLS_VERSION),
-    refused("ssl_cipher", TLS_VERSION),
-    refused("tls-ciphersuites", TLS_VERSION),
-    refused("tls-version", TLS_VERSION).unless(&["tlsv1.2,tlsv1.3"]),
-    refused("tlsVersions", TLS_VERSION).unless(&["tlsv1.2,tlsv1.3"]),
-    refused("enabledTLSProtocols", TLS_VERSION).unless(&["tlsv1.2,tlsv1.3"]),
-    refused("ssl-capath", PEM_ONLY),
-    refused("ssl_capath", PEM_ONLY),
-    refused("sslidentity", PEM_ONLY),
-    refused("sslpassword", PEM_ONLY),
-    refused("trustCertificateKeyStoreUrl", PEM_ONLY),
-    refused("clientCertificateKeyStoreUrl", PEM_ONLY),
-    refused("serverPubKey", SERVER_KEY),
-    refused("serverRSAPublicKeyFile", SERVER_KEY),
-    refused("allowPublicKeyRetrieval", AUTH_METHOD).unless(&["true"]),
-    refused("allowNativePasswords", AUTH_METHOD).unless(&["true"]),
-    refused("read_default_file", SERVICE),
+pub(super) const MYSQL: &[Foreign] = &[
+    Foreign::ignored(HARMLESS),
+    Foreign::ignored(HARMLESS_MYSQL),
+    Foreign::refused(&["ssl-crl", "ssl-crlpath"], REVOCATION),
+    Foreign::refused(&["ssl-cipher", "ssl_cipher", "tls-ciphersuites"], TLS_VERSION),
+    Foreign::refused(&["tls-version", "tlsVersions", "enabledTLSProtocols"], TLS_VERSION)
+        .unless(&["tlsv1.2,tlsv1.3"]),
+    Foreign::refused(&["ssl-capath", "ssl_capath", "sslidentity", "sslpassword"], PEM_ONLY),
+    Foreign::refused(&["trustCertificateKeyStoreUrl", "clientCertificateKeyStoreUrl"], PEM_ONLY),
+    Foreign::refused(&["serverPubKey", "serverRSAPublicKeyFile"], SERVER_KEY),
+    Foreign::refused(&["allowPublicKeyRetrieval", "allowNativePasswords"], AUTH_METHOD)
+        .unless(&["true"]),
+    Foreign::refused(&["read_default_file"], SERVICE),
 ];
-
-/// Removes the harmless parameters.
-///
-/// # Errors
-/// [`Error::Configuration`] for a parameter that cannot be honoured.
-pub(super) fn discard(dialect: Dialect, params: &mut Params) -> Result<()> {
-    let (harmless, unsupported) = match dialect {
-        Dialect::Postgres => (HARMLESS_POSTGRES, UNSUPPORTED_POSTGRES),
-        Dialect::MySql => (HARMLESS_MYSQL, UNSUPPORTED_MYSQL),
-    };
-    params.ignore(HARMLESS);
-    params.ignore(harmless);
-    for Unsupported { name, harmless, reason, .. } in unsupported {
-        let value = Parameter::take_keyword(params, name).unwrap_or_default();
-        if !value.is_empty() && !harmless.contains(&value.as_str()) {
-            let scope = if harmless.is_empty() { "" } else { " with this value" };
-            return Err(Error::configuration(format!(
-                "URL parameter `{name}` is not supported{scope}: {reason}"
-            )));
-        }
-    }
-    Ok(())
-}

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use lockkit_core::{Core, Error, Result};
 
-use super::foreign::UNSUPPORTED_POSTGRES;
-use super::parameter::keyword;
+use super::foreign;
 use super::tls::Tls;
 
 /// Looks up an environment variable. Tests substitute their own for [`variable`].
@@ -85,15 +84,43 @@ pub(crate) fn default_file(name: &str) -> Option<PathBuf> {
     Some(directory.join(name)).filter(|path| path.exists())
 }
 
+/// The variables for security that the driver does not support, each with its URL parameter.
+const UNSUPPORTED_VARIABLES: &[(&str, &str)] = &[
+    ("PGCHANNELBINDING", "channel_binding"),
+    ("PGGSSENCMODE", "gssencmode"),
+    ("PGREQUIREAUTH", "require_auth"),
+    ("PGREQUIREPEER", "requirepeer"),
+    ("PGSERVICE", "service"),
+    ("PGSSLCERTMODE", "sslcertmode"),
+    ("PGSSLCRL", "sslcrl"),
+    ("PGSSLCRLDIR", "sslcrldir"),
+    ("PGSSLMINPROTOCOLVERSION", "ssl_min_protocol_version"),
+    ("PGSSLMAXPROTOCOLVERSION", "ssl_max_protocol_version"),
+    ("PGSSLSNI", "sslsni"),
+];
+
 /// A variable may be meant for other programs, so unlike its URL parameter it is not an error.
 pub(crate) fn warn_about_ignored_variables(core: &Core) {
-    for setting in UNSUPPORTED_POSTGRES {
-        let Some(name) = setting.variable else { continue };
-        if lowercase(name).is_some_and(|value| !setting.harmless.contains(&&*keyword(&value))) {
+    for (name, parameter) in UNSUPPORTED_VARIABLES {
+        let Some(value) = lowercase(name) else { continue };
+        if foreign::POSTGRES.iter().any(|entry| entry.refusal(parameter, &value).is_some()) {
             core.warn(format!(
                 "environment variable `{name}` is ignored: the SQL driver does not support it, so \
                  the connection may be less secure than with libpq"
             ));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parameter_of_each_unsupported_variable_is_refused() {
+        for (name, parameter) in UNSUPPORTED_VARIABLES {
+            let mut table = foreign::POSTGRES.iter();
+            assert!(table.any(|entry| entry.refusal(parameter, "x").is_some()), "{name}");
         }
     }
 }

@@ -86,7 +86,7 @@ pub(crate) fn parse_url(url: &ConnectUrl, env: Env<'_>) -> Result<Config> {
     let authority = Authority::with_folders(url)?;
     let mut params = url.clone().into_params();
     let mut warnings = Vec::new();
-    foreign::discard(dialect, &mut params)?;
+    params.screen(if dialect == Dialect::Postgres { foreign::POSTGRES } else { foreign::MYSQL })?;
     let settings = Settings::default().read(&mut params)?;
     let has_socket_parameter = params.clone().text_or_empty("socket").is_some();
     let endpoints = endpoints::read(dialect, authority.hosts(), &mut params, env, &mut warnings)?;

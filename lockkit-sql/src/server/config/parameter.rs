@@ -40,24 +40,6 @@ impl Parameter {
     ) -> Result<Option<String>> {
         Ok(Self::take_filled(params, spellings)?.map(|parameter| parameter.value))
     }
-
-    /// Takes another library's parameter, which the error for an unknown parameter does not list.
-    /// Returns its value as a [`keyword`].
-    pub(super) fn take_keyword(params: &mut Params, name: &'static str) -> Option<String> {
-        let taken = params.take_for_driver(|other| other == name).pop();
-        params.ignore(&[name]);
-        taken.map(|(_, value)| keyword(&value))
-    }
-}
-
-/// Normalizes case, separators and the spellings of `true` and `false`.
-pub(super) fn keyword(value: &str) -> String {
-    let value = value.to_ascii_lowercase().replace('_', "-").replace(' ', "");
-    match value.as_str() {
-        "1" | "yes" | "on" => "true".to_owned(),
-        "0" | "no" | "off" => "false".to_owned(),
-        _ => value,
-    }
 }
 
 pub(super) fn given_twice(name: &str, other: &str) -> Error {

@@ -57,6 +57,9 @@ fn hosts_come_from_parameters_the_authority_and_the_environment() {
         ("postgres://", &env, "e:9"),
         ("postgres://:1", &env, "e:1"),
         ("postgres://?host=h", &env, "h:9"),
+        ("postgres://h", &[("PGPORT", "5432")], "h:5432"),
+        ("postgres://h:5432", &env, "h:5432"),
+        ("postgres://?socket=/none", &env, "/none#9"),
         ("postgres://", &[("PGHOST", "a,/b"), ("PGPORT", "1,2")], "a:1 /b#2"),
         ("postgres://h:1", &[("PGHOSTADDR", "127.0.0.2")], "h@127.0.0.2:1"),
         ("postgres://h:1", &[("PGPORT", "x"), ("PGHOST", "?"), ("PGSERVICE", "s")], "h:1"),
@@ -73,22 +76,37 @@ fn hosts_come_from_parameters_the_authority_and_the_environment() {
 }
 
 #[test]
-fn the_environment_does_not_redirect_a_url_of_the_first_release() {
+fn an_ambiguous_port_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join(".s.PGSQL.5432"), "").unwrap();
     let socket = directory.path().display();
-    for (url, variable, expected) in [
-        ("postgres://h".to_owned(), ("PGPORT", "9"), "h:5432".to_owned()),
-        ("postgres://h".to_owned(), ("PGHOSTADDR", "::1,::2"), "h:5432".to_owned()),
-        ("postgres://h".to_owned(), ("PGCONNECT_TIMEOUT", "soon"), "h:5432".to_owned()),
-        (format!("postgres://h?socket={socket}"), ("PGPORT", "9"), format!("{socket}#5432")),
-        (format!("postgres://?socket={socket}"), ("PGPORT", "9"), format!("{socket}#5432")),
-        ("postgres://?socket=/none".to_owned(), ("PGPORT", "tcp://h:1"), "/none#5432".to_owned()),
-        // lockkit 0.1.0 cannot connect here.
-        ("postgres://?socket=/none".to_owned(), ("PGPORT", "9"), "/none#9".to_owned()),
+
+    for (url, port, remedy) in [
+        ("postgres://h".to_owned(), "9", "write the port in the URL"),
+        ("postgres://h".to_owned(), "tcp://h:1", "`PGPORT` must be"),
+        ("postgres://h?socket=/none".to_owned(), "9", "write the port in the URL"),
+        ("postgres://?socket=/none".to_owned(), "tcp://h:1", "`PGPORT` must be"),
+        (format!("postgres://?socket={socket}"), "9", "`port=`"),
+        (format!("postgres://:9?socket={socket}"), "5432", "`port=`"),
     ] {
-        let config = config_in(&url, &[variable]).unwrap();
-        assert_eq!((servers(&config), config.warnings.len()), (expected, 1), "{url}");
+        let error = config_in(&url, &[("PGPORT", port)]).unwrap_err();
+        assert!(error.to_string().contains(remedy), "{url}: {error}");
+    }
+    for (url, port, expected) in [
+        (format!("postgres://?socket={socket}"), "5432", 5432),
+        (format!("postgres://?socket={socket}&port=1"), "9", 1),
+        (format!("postgres://h:1?socket={socket}"), "9", 1),
+    ] {
+        let config = config_in(&url, &[("PGPORT", port)]).unwrap();
+        assert_eq!(servers(&config), format!("{socket}#{expected}"), "{url}");
+    }
+}
+
+#[test]
+fn an_unusable_variable_does_not_redirect_a_url() {
+    for variable in [("PGHOSTADDR", "::1,::2"), ("PGCONNECT_TIMEOUT", "soon")] {
+        let config = config_in("postgres://h", &[variable]).unwrap();
+        assert_eq!((servers(&config).as_str(), config.warnings.len()), ("h:5432", 1));
     }
     let error = config_in("postgres:///db", &[("PGSERVICE", "production")]).unwrap_err();
     assert!(error.to_string().contains("`PGSERVICE`"), "{error}");

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use lockkit_core::support::{check_file_size, redact};
-use lockkit_core::url::{Params, TlsFiles};
+use lockkit_core::url::{Params, TlsFiles, keyword};
 use lockkit_core::{Error, Result};
 
 use super::libpq::{self, Env};
-use super::parameter::{Parameter, given_twice, keyword};
+use super::parameter::{Parameter, given_twice};
 use crate::server::format::dialect::Dialect;
 
 /// Whether connections are encrypted and certificates verified (`sslmode=`), from weak to strict.
@@ -145,8 +145,8 @@ impl Requests {
             all.push((name, request));
         }
         for (name, values) in SWITCHES {
-            let Some(value) = Parameter::take_keyword(params, name) else { continue };
-            let request = lookup(values, &value).ok_or_else(|| {
+            let Some(value) = params.take_foreign(name) else { continue };
+            let request = lookup(values, &keyword(&value)).ok_or_else(|| {
                 Error::configuration(format!(
                     "URL parameter `{name}` is not supported with this value; set `sslmode` to \
                      {MODE_NAMES}, and `tls_ca` to the file of a private CA"
@@ -248,7 +248,7 @@ impl TlsSettings {
         }
         // The drivers accept files that a disabled mode leaves unused.
         if enabled {
-            if let Some(ca) = theirs.ca.as_ref().filter(|_| implies_mode) {
+            if implies_mode && let Some(ca) = &theirs.ca {
                 requests.all.push((ca.name.clone(), AtLeast(Tls::VerifyCa)));
             }
             theirs.add_to(&mut files, dialect, env)?;

@@ -5,7 +5,7 @@
 use lockkit_core::{Key, Token};
 
 use super::dialect::{Dialect, WRITABLE};
-use super::hex::{mysql_list, push_hex};
+use super::hex::mysql_list;
 use super::statement::Statement;
 use super::table::{mysql::NOW, postgres::CLOCK};
 use crate::common::strategy::Strategy;
@@ -44,14 +44,10 @@ impl BatchStatements {
             );
             (set, format!("{start} > 0 AND {end} > lpad(n.now::text, 16, '0')"))
         };
-        let mut keys = String::new();
-        for (key, _) in claims {
-            push_hex(&mut keys, key.as_str().as_bytes());
-            keys.push(' ');
-        }
+        let keys: Vec<_> = claims.iter().map(|(key, _)| hex::encode(key.as_str())).collect();
         let tokens: Vec<_> = claims.iter().map(|(_, token)| token.to_string()).collect();
         let table = self.table.as_str();
-        let keys = keys.trim_end();
+        let keys = keys.join(" ");
         let tokens = tokens.join(" ");
         // The subqueries hide the arrays' length. If the planner knew it, it would prefer a scan of
         // the whole table to the index.

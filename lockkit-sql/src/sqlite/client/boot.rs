@@ -126,11 +126,7 @@ mod platform {
 
 #[allow(dead_code)] // used only with the Linux boot clock
 fn parse_id(text: &str) -> Option<BootId> {
-    let digits: String = text.trim().chars().filter(|c| *c != '-').collect();
-    if digits.len() != 32 {
-        return None;
-    }
-    u128::from_str_radix(&digits, 16).ok().map(u128::to_be_bytes)
+    hex::FromHex::from_hex(text.trim().replace('-', "")).ok()
 }
 
 /// Reads the line `boottime <seconds> <nanoseconds>`; kernels without time namespaces have none.

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use lockkit_core::{Key, Token};
 
 use super::Statement;
-use crate::common::hex::push_hex;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 
@@ -43,11 +42,10 @@ pub(crate) fn renew_statement(strategy: Strategy, table: &TableName) -> Statemen
 pub(crate) fn encode<'a>(rows: impl Iterator<Item = &'a ClaimRow>) -> String {
     let mut json = String::from("[");
     for (index, row) in rows.enumerate() {
-        json.push_str(if index == 0 { "[\"" } else { ",[\"" });
-        push_hex(&mut json, row.key.as_str().as_bytes());
-        json.push_str("\",\"");
-        push_hex(&mut json, row.token.as_bytes());
-        let _ = write!(json, "\",{}]", row.id.unwrap_or_default());
+        let separator = if index == 0 { "" } else { "," };
+        let key = hex::encode(row.key.as_str());
+        let token = hex::encode(row.token.as_bytes());
+        let _ = write!(json, r#"{separator}["{key}","{token}",{}]"#, row.id.unwrap_or_default());
     }
     json + "]"
 }

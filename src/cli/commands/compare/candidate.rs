@@ -97,7 +97,7 @@ async fn connect(
 }
 
 /// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,
-/// stays whole so that the error can identify it.
+/// stays whole, because its start may be a secret.
 fn split_name(arg: &str) -> (Option<&str>, &str) {
     let is_name = |name: &str| !name.is_empty() && !name.contains([':', '/', '?']);
     let has_scheme = |url: &str| url.split_once(':').is_some_and(|(start, _)| !start.contains('='));

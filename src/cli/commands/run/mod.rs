@@ -123,7 +123,6 @@ fn validate(args: &RunArgs) -> Result<(), Exit> {
         let limit = Request::MAX_LABEL_BYTES;
         return Err(Exit::usage(format!("--label must not be longer than {limit} bytes")));
     }
-    misplaced::warn_about_lists(&args.any);
     args.any.iter().for_each(|key| misplaced::warn_about_url(key, "key"));
     Ok(())
 }

@@ -22,7 +22,7 @@ use crate::server::error::malformed;
 use crate::server::format::advisory_key;
 use crate::server::format::barrier::Barrier;
 use crate::server::format::dialect::{Dialect, WRITABLE, server_id, session_id};
-use crate::server::format::hex::push_hex;
+use crate::server::format::hex::literal;
 
 /// The highest permit limit. Each holder needs a connection, and few servers accept more.
 const MAX_PERMITS: u32 = 1000;
@@ -290,12 +290,7 @@ impl ForUpdateSql {
     }
 
     pub(super) fn name(&self, key: &Key) -> String {
-        let mut hex = String::new();
-        push_hex(&mut hex, key.as_str().as_bytes());
-        match self.dialect {
-            Dialect::Postgres => format!("decode('{hex}', 'hex')"),
-            Dialect::MySql => format!("X'{hex}'"),
-        }
+        literal(self.dialect, key.as_str().as_bytes())
     }
 }
 

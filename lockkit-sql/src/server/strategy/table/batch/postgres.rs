@@ -7,7 +7,6 @@ use crate::common::table::TableName;
 use crate::server::client::{Client, Response};
 use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
-use crate::server::format::hex::push_hex;
 use crate::server::format::statement::{Statement, Value};
 use crate::server::format::table::{BatchClaim, postgres};
 
@@ -39,7 +38,7 @@ impl PostgresBatch {
             Write::Acquire { ttl } => (&self.acquire, ttl),
             Write::Release => (&self.release, 0),
         };
-        let keys = list(claims, |text, claim| push_hex(text, claim.key.as_str().as_bytes()));
+        let keys = list(claims, |text, claim| text.push_str(&hex::encode(claim.key.as_str())));
         let tokens = list(claims, |text, claim| text.push_str(&claim.token));
         let labels = list(claims, |text, claim| text.extend([&claim.label, ";"]));
         let args = [
