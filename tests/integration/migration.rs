@@ -236,6 +236,25 @@ async fn tokens_increase_through_cut_over_and_rollback() {
 }
 
 #[tokio::test]
+async fn every_report_of_a_token_has_the_offset_of_the_cut_over() {
+    let stores = Stores::new();
+    let offset = stores.migration().cut_over().await.unwrap().unwrap().offset.get();
+    let migration = stores.migration();
+    let guard = migration.acquire("k").await.unwrap();
+    let stored = stores.new.inspect(&key()).await.unwrap().unwrap().fence.unwrap();
+
+    let resumed = stores.migration().resume(&guard.detach().await.unwrap()).await.unwrap();
+    let refused = migration.acquire(Request::new("k").timeout(TTL / 10)).await;
+    let Err(Error::NotAcquired(refusal)) = refused else { panic!("not busy: {refused:?}") };
+    let inspected = migration.inspect(&key()).await.unwrap().unwrap();
+
+    let expected = Some(stored + offset);
+    assert_eq!([guard.fence(), resumed.fence(), inspected.fence], [expected; 3]);
+    // The old store refuses the attempt, and its tokens no longer count.
+    assert_eq!(refusal.holder.and_then(|holder| holder.fence), None);
+}
+
+#[tokio::test]
 async fn a_store_that_lost_the_record_gets_it_back() {
     let stores = Stores::new();
     let offset = stores.migration().cut_over().await.unwrap().unwrap().offset.get();

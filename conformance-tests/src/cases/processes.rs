@@ -1,11 +1,13 @@
 //! Several processes on one store, including paused processes and skewed wall clocks.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkit_core::fencing::{FenceCheck, REDIS_SCRIPT};
-use lockkit_core::{Capability, Guard, LockExt};
+use lockkit_core::{Capability, Guard, LockExt, Mode};
 
-use crate::cases::case::case_group;
+use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
     assert_excludes, assert_safe, expect_lost, expect_not_acquired, must_acquire, must_try_acquire,
     release, within,
@@ -24,6 +26,7 @@ case_group! { "processes";
     client_clock_skew_has_no_effect [Processes] safety faketime;
     client_clock_steps_do_not_affect_a_holder [Processes] faketime;
     paused_holder_loses_the_key [Processes] safety;
+    paused_holder_that_has_waited_loses_the_key [Processes] safety;
     paused_holder_detects_loss_without_affecting_the_successor [Processes Expires];
     paused_holder_is_fenced_off [Processes Expires Fenced] safety;
     late_write_is_rejected_by_redis [Processes Fenced] safety redis_server;
@@ -33,6 +36,9 @@ case_group! { "processes";
 
 /// One hour in seconds, the unit of clock offsets.
 const HOUR: i64 = 3600;
+
+/// Long enough that a waiter has escalated, for example by keeping new readers out.
+const LONG_WAIT: Duration = Duration::from_millis(1500);
 
 async fn exclude_each_other(t: Test) {
     let key = t.key("a");
@@ -179,6 +185,57 @@ async fn paused_holder_loses_the_key(t: Test) {
     child.resume();
     assert_safe!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
     release(&guard).await;
+}
+
+/// A grant that ends a wait can take another path than that of a free key, and must start a lease too.
+async fn paused_holder_that_has_waited_loses_the_key(t: Test) {
+    let mut claims = vec![(t.key("exclusive"), Mode::Exclusive)];
+    if t.capabilities().has(Capability::Shared) {
+        claims.push((t.key("shared"), Mode::Shared));
+    }
+    if t.capabilities().has(Capability::Permits) {
+        claims.push((t.key("permit"), Mode::Permit { limit: NonZeroU32::MIN }));
+    }
+
+    let client = t.client().await;
+    let mut child = t.child().await;
+    let mut predecessors = Vec::new();
+    for (key, mode) in &claims {
+        let conflicting = t.request_with_mode(key, conflicting_mode(*mode));
+        predecessors.push(must_acquire(&*client, conflicting).await);
+        let request = ChildRequest { mode: *mode, ..t.child_request(key) };
+        child.send(Instruction::Acquire { id: mode_id(*mode).to_owned(), request }).await;
+    }
+    tokio::time::sleep(LONG_WAIT).await;
+    join_all(predecessors.iter().map(release)).await;
+    for (_, mode) in &claims {
+        child.wait_for(mode_id(*mode), "acquired", WAIT_LIMIT).await;
+    }
+
+    child.pause().await;
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let successors = claims.iter().map(|(key, mode)| {
+        must_acquire(&*client, t.request_with_mode(key, conflicting_mode(*mode)))
+    });
+    let successors = join_all(successors);
+    let successors =
+        within(limit, "a paused holder's claim expires after a wait", successors).await;
+
+    child.resume();
+    for (_, mode) in &claims {
+        let is_held = child.is_held(mode_id(*mode)).await;
+        assert_safe!(!is_held, "two holders: the resumed child's {mode} guard is still held");
+    }
+    join_all(successors.iter().map(release)).await;
+}
+
+/// The name of a child's guard in this mode.
+fn mode_id(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Exclusive => "x",
+        Mode::Shared => "s",
+        _ => "p",
+    }
 }
 
 /// Pauses a child that holds `key`, and acquires the key. Returns the paused child, its fencing

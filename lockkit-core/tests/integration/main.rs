@@ -17,6 +17,7 @@ mod credentials;
 mod errors;
 mod events;
 mod failover;
+mod fence_offset;
 mod fencing;
 mod forked;
 mod handoff;

@@ -309,6 +309,21 @@ async fn other_locks_remove_expired_records_and_keep_the_renewed_ones() {
     assert_eq!(records(&server), 0);
 }
 
+/// The check of the expired record is due when the key is granted again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sweep_keeps_the_record_of_an_expired_key_that_is_granted_again() {
+    let server = evicting().start().unwrap();
+    let lock = client(&server, "");
+    abandon(&lock, "k").await;
+
+    let (_held, _sweeper) = tokio::join!(
+        must_acquire(&lock, long_lived("k")),
+        must_acquire(&lock, long_lived("other"))
+    );
+    evict(&[&server]).await;
+    assert_busy(&client(&server, ""), long_lived("k"), "the sweep must keep its record").await;
+}
+
 /// Older releases and other libraries use only the base key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_without_records_share_the_server() {

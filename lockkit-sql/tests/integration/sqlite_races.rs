@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, LockExt};
+use lockkit_core::{DistributedLock, LockExt, Mode};
 use lockkit_sql::SqliteLock;
 use sqlx::Executor;
 
-use crate::common::TempDb;
+use crate::common::{OP_TIMEOUT, TempDb, contend, try_once};
 
 fn client(db: &TempDb, strategy: &str) -> SqliteLock {
     let url = format!("sqlite:{}?op_timeout=20s&ttl=120s&strategy={strategy}", db.path.display());
@@ -42,6 +42,28 @@ async fn one_of_several_simultaneous_attempts_on_a_free_key_wins() {
                 attempts.join_all().await.into_iter().filter_map(Result::unwrap).collect();
             assert_eq!(guards.len(), 1, "{strategy}");
             guards[0].release().await.unwrap();
+        }
+    }
+}
+
+/// A client sweeps at its first release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sweep_spares_expired_keys_that_are_granted_during_it() {
+    let db = TempDb::new();
+    let lock = client(&db, "table");
+    for round in 0..5 {
+        let keys: Vec<_> = (0..8).map(|n| format!("{round}:{n}")).collect();
+        for key in &keys {
+            let mut expired = contend(&lock, key, Mode::Exclusive, 60_000);
+            try_once(&mut expired).await.unwrap();
+            expired.linger(Duration::ZERO, OP_TIMEOUT).await.unwrap();
+        }
+        let sweeper = client(&db, "table").acquire("sweeper").await.unwrap();
+
+        let grants: tokio::task::JoinSet<_> = keys.iter().map(|key| lock.acquire(key)).collect();
+        sweeper.release().await.unwrap();
+        for guard in grants.join_all().await {
+            guard.unwrap().extend().await.expect("the sweep deleted a claim");
         }
     }
 }

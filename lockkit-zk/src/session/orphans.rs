@@ -83,6 +83,7 @@ async fn sweep(session: &Weak<Session>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use conformance_tests::servers::Zookeeper;
@@ -90,6 +91,7 @@ mod tests {
     use lockkit_core::{Claim, Key, LockExt as _, Mode, Request};
     use zookeeper_client::{Acls, CreateMode};
 
+    use super::sweep;
     use crate::lock::ZkLock;
 
     /// Simulates a lost delete by recreating the node of a released claim.
@@ -122,5 +124,36 @@ mod tests {
         lock.acquire(request).await.unwrap().release().await.unwrap();
         assert!(lock.try_acquire("held").await.unwrap().is_none());
         held.release().await.unwrap();
+    }
+
+    /// The sweeps follow each other without a pause, so each node is created during one.
+    #[tokio::test]
+    async fn a_sweep_spares_the_nodes_that_are_created_during_it() {
+        let server = Zookeeper::start().unwrap();
+        let ttl = Duration::from_secs(30);
+        let url = format!("zk://{}?ttl=30s&op_timeout=9s&connect_timeout=5s", server.address());
+        let lock = ZkLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap();
+        lock.acquire("k").await.unwrap().release().await.unwrap();
+        let session = lock.store.sessions.for_ttl(ttl).await.unwrap();
+        let session = Arc::downgrade(&session);
+
+        let sweeps = async {
+            loop {
+                sweep(&session).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        let grants = async {
+            for _ in 0..20 {
+                let guard = lock.acquire("k").await.unwrap();
+                sweep(&session).await;
+                guard.extend().await.expect("the sweep deleted a claim");
+                guard.release().await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = sweeps => {}
+            () = grants => {}
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 
 use conformance_tests::servers::Cluster;
 use lockkit_core::Released;
+use lockkit_core::testing::batch_every_request;
 
 use super::*;
 
@@ -57,6 +58,11 @@ async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_f
         let joined = impatient.try_acquire(request).await;
         assert!(joined.as_ref().is_err_and(is_unavailable), "{joined:?}");
     }
+
+    batch_every_request(impatient.core());
+    let tries = (0..3).map(|n| impatient.try_acquire(long_lived(&format!("new-{n}"))));
+    let tries = join_all(tries).await;
+    assert!(tries.iter().all(Result::is_err), "an unconfirmed batch of acquires: {tries:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! A primary that has lost its authority but still accepts writes.
 
 use conformance_tests::servers::{Rule, Sentinels};
+use lockkit_core::testing::batch_every_request;
 
 use super::*;
 
@@ -18,11 +19,14 @@ async fn renews(holder: &mut Box<dyn Contender>) -> bool {
 /// Turns `servers` into replicas that keep their data, and checks that clients of `url` stop using
 /// them. Returns one of the clients.
 async fn check_demotion(url: &str, servers: &[&Redis], read_only: &str) -> RedisLock {
-    // Separate clients, so that neither kind of renewal learns the new role from the other.
+    // Separate clients, so that no kind of request learns the new role from another.
     let lock = client_at(url);
     let batching = client_at(url);
     lock.ping().await.unwrap();
     batching.ping().await.unwrap();
+    let acquiring = client_at(url);
+    batch_every_request(acquiring.core());
+    must_acquire(&acquiring, long_lived("old-batch")).await.release().await.unwrap();
     let mut batch = hold_batch(&batching).await;
     assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     let mut holders =
@@ -37,6 +41,9 @@ async fn check_demotion(url: &str, servers: &[&Redis], read_only: &str) -> Redis
     tokio::time::sleep(ms(20)).await;
     let renewed = count_renewed(&mut batch, TEST_TIMEOUT).await;
     assert_eq!(renewed, 0, "a demoted primary renewed the claims of a batch");
+    let tries = (0..3).map(|n| acquiring.try_acquire(long_lived(&format!("new-batch-{n}"))));
+    let tries = join_all(tries).await;
+    assert!(tries.iter().all(Result::is_err), "a demoted primary granted a batch: {tries:?}");
     for holder in &mut holders {
         assert!(!renews(holder).await, "a demoted primary renewed the claim");
         let kept = holder.linger(ms(90_000), TEST_TIMEOUT).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Framing, Nodes, Proxy, Redis};
 use lockkit_core::support::{Check, Status};
+use lockkit_core::testing::batch_every_request;
 use lockkit_core::{DistributedLock, LockExt, Request, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};
 
@@ -98,6 +99,9 @@ async fn renewals_and_releases_continue_while_callers_get_the_cause() {
             assert!(error.grace_period_left().unwrap() > Duration::from_secs(3000), "{error}");
         }
     }
+    let batching = client(&server, LONG_PERIOD);
+    batch_every_request(batching.core());
+    grace_error(&batching, "free").await.expect("the store decided a batch");
     assert!(run_command(&server, &["GET", "lockkit:free"]).text().is_empty());
 
     guard.extend().await.unwrap();

@@ -31,8 +31,8 @@ use tokio::time::{sleep, timeout};
 use self::checkout::Slot;
 pub(crate) use self::checkout::{PinnedConnection, PooledConnection};
 pub(crate) use self::in_flight::OrderGuard;
-pub(crate) use self::state::Limits;
 use self::state::{Action, Idle, State};
+pub(crate) use self::state::{Limits, Reservation};
 use crate::server::driver::connection::Connection;
 use crate::server::error::{Code, SqlError, response_timeout};
 use crate::server::hosts::connector::Connector;
@@ -63,17 +63,12 @@ pub(crate) enum Via {
 /// A bounded pool that opens connections on demand. Dropping it closes it.
 pub(crate) struct Pool(Arc<Shared>);
 
-/// Keeps the reserved connections of a pool open. Each claim has one.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Reservation(Arc<()>);
-
 struct Shared {
     connector: Arc<Connector>,
     limits: Limits,
     inner: Mutex<Inner>,
     /// Notified when a connection opens, and while the pool is closed or [short](State::is_short).
     changed: Notify,
-    reservation: Reservation,
 }
 
 struct Inner {
@@ -108,12 +103,11 @@ impl Pool {
             round_trip: Duration::ZERO,
             expiry: JoinSet::new(),
         });
-        let reservation = Reservation::default();
-        Self(Arc::new(Shared { connector, limits, inner, changed: Notify::new(), reservation }))
+        Self(Arc::new(Shared { connector, limits, inner, changed: Notify::new() }))
     }
 
     pub(crate) fn reserve(&self) -> Reservation {
-        self.0.reservation.clone()
+        self.0.inner.lock().state.reserve()
     }
 
     /// Returns a connection for an operation with this `deadline` and its priority.
@@ -227,7 +221,6 @@ impl Shared {
 
     fn carry_out(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
         let now = BootInstant::now();
-        inner.state.has_claims = Arc::strong_count(&self.reservation.0) > 1;
         let condition = |idle: &Idle<_>, priority| self.condition(idle, priority, now);
         let actions: Vec<_> =
             std::iter::from_fn(|| inner.state.next_action(now, condition)).collect();

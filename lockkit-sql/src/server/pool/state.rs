@@ -1,6 +1,7 @@
 //! The decisions of a pool, without I/O or a clock.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::{Rank, RequestQueue};
@@ -30,6 +31,10 @@ pub(crate) struct Limits {
     /// Whether connections are lent for as long as a lock is held, rather than for one request.
     pub(crate) pins: bool,
 }
+
+/// Keeps the reserved connections of a pool open. Each claim has one.
+#[derive(Debug, Clone)]
+pub(crate) struct Reservation(Arc<()>);
 
 #[derive(Debug)]
 pub(super) struct Idle<C> {
@@ -93,7 +98,8 @@ pub(super) struct State<C, W> {
     valid_since: BootInstant,
     /// Used only if connections are pinned.
     pub(super) groups: Groups,
-    pub(super) has_claims: bool,
+    /// Has a clone for each claim.
+    reservation: Reservation,
     is_warming_up: bool,
     is_closed: bool,
 }
@@ -116,10 +122,14 @@ impl<C, W> State<C, W> {
             wake_at: LONG_AGO,
             valid_since: LONG_AGO,
             groups: Groups::new(limits.shared),
-            has_claims: false,
+            reservation: Reservation(Arc::default()),
             is_warming_up: false,
             is_closed: false,
         }
+    }
+
+    pub(super) fn reserve(&self) -> Reservation {
+        self.reservation.clone()
     }
 
     /// Adds a waiter and returns its ID. Without a `rank`, it is a holder that needs a new connection.
@@ -365,7 +375,8 @@ impl<C, W> State<C, W> {
     fn has_surplus(&self, now: BootInstant) -> bool {
         let Some(oldest) = self.idle.first() else { return false };
         let working = self.idle.len() + self.lent + self.checks;
-        let kept = if self.has_claims { self.limits.reserved } else { 0 };
+        let has_claims = Arc::strong_count(&self.reservation.0) > 1;
+        let kept = if has_claims { self.limits.reserved } else { 0 };
         let has_expired = working > kept && now.since(oldest.since) >= MAX_IDLE;
         working > self.max() || has_expired || (self.is_closed && self.queue.is_empty())
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy, Toward};
 use futures_util::future::join_all;
+use lockkit_core::testing::batch_every_request;
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
 use lockkit_sql::SqlLock;
 
@@ -13,7 +14,7 @@ use crate::common::server::*;
 const TTL: Duration = Duration::from_secs(4);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How many locks a client holds. One is renewed alone, and several are renewed in a batch.
+/// How many locks a client holds. The requests for one are sent alone, and those for several in batches.
 const LOCK_COUNTS: [usize; 2] = [1, 3];
 
 struct Holder {
@@ -41,6 +42,9 @@ async fn holder(url: &str, strategy: &'static str, count: usize) -> Holder {
     let guards = acquire_many(&lock, &url, count).await;
     let spare = client(&url);
     grant(&spare, KEY).await.release().await.unwrap();
+    if count > 1 {
+        batch_every_request(spare.core());
+    }
     Holder { url, strategy, lock, guards, spare }
 }
 
@@ -136,6 +140,10 @@ async fn privileged_clients_follow_a_switchover(binlog_format: &str, pinned: &[&
         grant(&lock, KEY).await.release().await.unwrap();
         idle.push((strategy, lock));
     }
+    let batching = client(&format!("{url}?ttl=60s&{NO_GRACE_PERIOD}"));
+    batch_every_request(batching.core());
+    grant(&batching, KEY).await.release().await.unwrap();
+    idle.push(("table", batching));
     let rows = holders(&url, &["table", "version"]).await;
     let pinned = holders(&url, pinned).await;
 
@@ -284,6 +292,9 @@ async fn hold_after_a_failover(
     grant(&lock, KEY).await.release().await.unwrap();
     lock.raise_watermark(&name, 1).await.unwrap();
     stall_watermarks(old, &format!("t{strategy}{count}"));
+    if count > 1 {
+        batch_every_request(lock.core());
+    }
 
     let fail_over = async {
         until_a_write_stalls(old).await;
@@ -326,10 +337,23 @@ async fn an_idle_connection_to_the_old_primary_does_not_fail_a_release() {
     let new = Postgres::start().unwrap();
     let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     for (strategy, _) in LEASE_STRATEGIES {
-        let guard = hold_after_a_failover((&old, &new), &proxy, strategy, 1).await.remove(0);
-        let released = guard.release().await;
-        assert!(released.is_ok(), "`{strategy}` reported a held lock as lost: {released:?}");
-        let rival = client(&format!("{}?strategy={strategy}&table=t{strategy}1", new.url()));
-        assert!(rival.inspect(guard.key()).await.unwrap().is_none(), "the key is still held");
+        for count in LOCK_COUNTS {
+            let guards = hold_after_a_failover((&old, &new), &proxy, strategy, count).await;
+            for released in join_all(guards.iter().map(Guard::release)).await {
+                assert!(
+                    released.is_ok(),
+                    "`{strategy}` reported a held lock as lost: {released:?}"
+                );
+            }
+
+            let params = format!("strategy={strategy}&table=t{strategy}{count}");
+            let rival = client(&format!("{}?{params}", new.url()));
+            for guard in &guards {
+                assert!(
+                    rival.inspect(guard.key()).await.unwrap().is_none(),
+                    "the key is still held"
+                );
+            }
+        }
     }
 }

@@ -198,11 +198,39 @@ fn a_failure_does_not_close_the_reserved_connections() {
 
 #[test]
 fn idle_time_closes_the_reserved_connections_only_without_claims() {
-    let mut pool = Pool::idle();
-    pool.state.has_claims = true;
-    assert_eq!(pool.after(MAX_IDLE), [Close(0), Close(1)]);
-    pool.state.has_claims = false;
-    assert_eq!(pool.actions(), [Close(2)]);
+    for count in 1..=3 {
+        let mut pool = Pool::idle();
+        let mut claims: Vec<_> = (0..count).map(|_| pool.state.reserve()).collect();
+        assert_eq!(pool.after(MAX_IDLE), [Close(0), Close(1)], "a reserved connection expired");
+
+        claims.truncate(1);
+        assert_eq!(pool.after(MAX_IDLE), [], "a reserved connection expired");
+        claims.clear();
+        assert_eq!(pool.actions(), [Close(2)]);
+    }
+}
+
+/// The holder's renewals keep using the same connection, so the other one stays idle.
+#[test]
+fn a_lone_holder_keeps_all_reserved_connections() {
+    let mut pool = Pool::with(Limits { shared: 1, reserved: 2, pins: false });
+    let claim = pool.state.reserve();
+    pool.state.warm_up();
+    assert_eq!(pool.actions(), [Open, Open]);
+    assert_eq!(pool.opened(0), []);
+    assert_eq!(pool.opened(1), []);
+
+    for _ in 0..10 {
+        assert_eq!(pool.after(MAX_IDLE / 3), [], "a reserved connection expired");
+        assert_eq!(pool.wait('n', Renewal), [Check(1)]);
+        pool.state.on_checked(false, pool.old(1));
+        assert_eq!(pool.actions(), [Lend('n', 1, Renewal)]);
+        assert_eq!(pool.returned(1, Renewal), []);
+    }
+
+    drop(claim);
+    assert_eq!(pool.actions(), [Close(0)]);
+    assert_eq!(pool.after(MAX_IDLE), [Close(1)]);
 }
 
 #[test]
