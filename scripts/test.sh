@@ -6,8 +6,8 @@ cd "$(dirname "$0")/.."
 . scripts/test/setup.sh
 . scripts/test/output.sh
 
-quick=(quick-build quick-suite quick-cli doctests)
-standard=(build docs tests lint conformance chaos)
+quick=(quick-suite quick-cli doctests)
+standard=(docs tests lint conformance chaos)
 full=("${standard[@]}" slow timing examples guides features interop mysql current-servers deployments
     disk portable-clock external-backend other-drivers planted-bugs previous-release compatibility targets
     install lowest-versions)
@@ -36,7 +36,7 @@ stores_of() {
     local part
     for part; do
         case $part in
-            quick-build | quick-cli | doctests | lint | build | portable-clock | targets | install) ;;
+            quick-cli | doctests | lint | portable-clock | targets | install) ;;
             docs | external-backend) echo redis ;;
             other-drivers) printf '%s\n' redis postgres ;;
             guides | previous-release) printf '%s\n' redis etcd postgres ;;
@@ -146,9 +146,8 @@ install_stores "${needed[@]}"
 missing=$(missing_packages "${needed[@]}")
 # One store's tests include some that also use another store, which is not installed for them.
 LOCKKIT_MISSING_PACKAGES=$(missing_packages "${stores[@]}")
-export LOCKKIT_MISSING_PACKAGES LOCKKIT_SKIP_KUBERNETES=
+export LOCKKIT_MISSING_PACKAGES
 skipped=$(skipped_names "$LOCKKIT_MISSING_PACKAGES")
-if contains kubernetes "$skipped"; then LOCKKIT_SKIP_KUBERNETES=1; fi
 for part in "${parts[@]}"; do
     ! contains "$part" "$skipped" || fail "cannot test $part without $(missing_packages "$part")"
     if contains "$part" lint features external-backend other-drivers; then install_rust_linters; fi
@@ -173,7 +172,7 @@ for part in "${parts[@]}"; do
 done
 
 say "summary of $title, after $SECONDS s"
-for part in "${failed[@]}"; do show_assertions "$logs/$part.log"; done
+for part in "${failed[@]}"; do scripts/test/failures.py "$logs/$part.log"; done
 failed_parts=${#failed[@]}
 deferred=()
 for part in "${full[@]}"; do
@@ -187,7 +186,6 @@ fi
 if [[ ${#needed[@]} != 0 && $missing != "$LOCKKIT_MISSING_PACKAGES" ]]; then
     echo "Not run: any test that also uses another store, if that store is not installed"
 fi
-awk -f scripts/test/summary.awk -v deferred="${deferred[*]}" -v list="$logs/not-run.txt" \
-    -v stores_file=scripts/test/stores.tsv -v failed_parts="$failed_parts" \
-    "${written[@]}" || failed+=(summary)
+scripts/test/summary.py --deferred "${deferred[*]}" --failed-parts "$failed_parts" \
+    --list "$logs/not-run.txt" "${written[@]}" || failed+=(summary)
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

@@ -56,7 +56,7 @@ build_release() (
 install_build_tools
 mapfile -t stores < <(store_names)
 skipped=()
-if [ -n "${LOCKKIT_SKIP_KUBERNETES:-}" ]; then
+if contains kubernetes "$(skipped_names "${LOCKKIT_MISSING_PACKAGES:-}")"; then
     # scripts/test.sh reports this.
     skipped=(--skip=kubernetes)
     mapfile -t stores < <(store_names | grep -vx kubernetes)
@@ -65,12 +65,10 @@ install_stores "${stores[@]}"
 missing=$(missing_packages "${stores[@]}")
 [ -z "$missing" ] || fail "could not install $missing"
 
-export LOCKKIT_RELEASES='' LOCKKIT_RELEASES_DIR=$CHECKS_DIR/programs
 mapfile -t releases < <(grep -v '^#' scripts/release/releases.tsv)
 for release in "${releases[@]}"; do
     read -r revision format _ <<<"$release"
-    build_release "$revision" "$format" "$LOCKKIT_RELEASES_DIR/$revision"
-    LOCKKIT_RELEASES+=" $revision:$format"
+    build_release "$revision" "$format" "$CHECKS_DIR/programs/$revision"
 done
 
 say "testing compatibility"

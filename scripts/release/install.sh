@@ -12,28 +12,16 @@ install_cli() (
     unoptimized cargo install --locked --all-features --root "$@"
 )
 
-# check_cli ROOT: checks `lockkit run --local`, as a user without any configuration.
-check_cli() (
-    cd "$1"
-    run=(env -i "HOME=$1" "PATH=$1/bin:/usr/bin:/bin" lockkit run --local --no-wait job --)
-    first=$("${run[@]}" printenv LOCKKIT_FENCE)
-    status=0
-    "${run[@]}" "${run[@]}" true || status=$?
-    [ "$status" = 75 ] || fail "expected exit code 75 for a held lock, got $status"
-    second=$("${run[@]}" printenv LOCKKIT_FENCE)
-    [ "$second" -gt "$first" ] || fail "fencing token $second does not exceed $first"
-)
-
 install_build_tools
-install_missing jq jq
 
 say "installing from a git URL"
 install_cli "$SCRATCH/from-git" --git "file://$PWD" --rev "$(git rev-parse HEAD)" lockkit
-check_cli "$SCRATCH/from-git"
+scripts/test/cli.sh "$SCRATCH/from-git/bin/lockkit"
 
 say "installing from the packaged crates"
-crates=$(cargo metadata --locked --no-deps --format-version 1 |
-    jq -r '.packages[] | select(.publish != []) | .name')
+crates=$(cargo metadata --locked --no-deps --format-version 1 | python3 -c '
+import json, sys
+print(*(crate["name"] for crate in json.load(sys.stdin)["packages"] if crate["publish"] != []))')
 packages=()
 for crate in $crates; do packages+=(--package "$crate"); done
 cargo package --locked --no-verify --allow-dirty --target-dir "$SCRATCH" "${packages[@]}"
@@ -53,6 +41,6 @@ for crate in $crates; do
 done >>"$SCRATCH/lockkit/Cargo.toml"
 cargo update --workspace --manifest-path "$SCRATCH/lockkit/Cargo.toml"
 install_cli "$SCRATCH/from-packages" --path "$SCRATCH/lockkit"
-check_cli "$SCRATCH/from-packages"
+scripts/test/cli.sh "$SCRATCH/from-packages/bin/lockkit"
 
 say "both installations work"

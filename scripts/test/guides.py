@@ -181,7 +181,7 @@ def refusal(program: Program, store: Store) -> str | None:
 
 
 def test(executable: Path, program: Program, store: Store) -> str:
-    """Returns the result in libtest's format, which `summary.awk` reads."""
+    """Returns the result in libtest's format, which `summary.py` reads."""
     if reason := reason_not_run(program):
         return f"ignored, not applicable: {reason}"
 

@@ -32,16 +32,3 @@ show_progress() {
 show_log() {
     sed -E '/^test .* \.\.\. (ok|ignored)|^ +(Download(ed|ing)|Compiling|Checking|Documenting) /d' "$1"
 }
-
-# show_assertions LOG: prints only the start of each failure of the shared suite, and of each panic in
-# the output of another failed test.
-show_assertions() {
-    awk '
-        /^! .* failed:$/ { left = 20 }
-        /^---- .* ----$/ { in_failed_test = / stdout /; left = 0 }
-        /^failures:$/ { in_failed_test = 0 }
-        in_failed_test && /^(thread .* panicked at |Error: )/ { left = 20 }
-        /^$|^test |^stack backtrace:|^note: run with/ { left = 0 }
-        left-- > 0
-    ' "$1"
-}

@@ -99,21 +99,19 @@ part_lint_rust() {
 }
 
 # Cargo also builds the command-line tool for this target.
-part_quick_build() { run_tests --test backends --no-run; }
+build_suite() { run_tests --test backends --no-run; }
 
 part_quick_suite() { LOCKKIT_SUITE=quick run_tests --test backends -- --skip ::torture; }
 
 part_quick_cli() {
-    part_quick_build
+    build_suite
     scripts/test/cli.sh "$target/debug/lockkit"
 }
 
 part_doctests() { cargo test "${workspace[@]}" --no-fail-fast --doc; }
 
-part_build() { run_tests --tests --no-run; }
-
 part_docs() {
-    part_build
+    run_tests --tests --no-run
     scripts/test/docs.py "$target/debug/lockkit"
     if contains redis-server "$missing"; then
         echo "test samples ... ignored, not installed: redis-server"
@@ -212,12 +210,9 @@ check_recipe_examples() {
 }
 
 check_failover_example() {
-    install_missing jq jq
     local out=$target/tmp/failover-report
     OUT=$out LOCKKIT=$target/debug/lockkit examples/failover/run.sh --workload handover --duration 100ms
-    jq --exit-status --from-file scripts/test/failover.jq "$out/report.json"
-    grep --quiet '>two holders<' "$out/timeline.svg"
-    python3 -c 'import sys, xml.dom.minidom as xml; xml.parse(sys.argv[1])' "$out/timeline.svg"
+    scripts/test/failover.py "$out"
 }
 
 # The verifier needs the service's program, so it checks a copy that names the one just built.
@@ -246,7 +241,7 @@ part_examples() {
 part_guides() {
     local status=0
     scripts/test/manifests.py || status=$?
-    part_quick_build
+    build_suite
     scripts/test/guides.py "${workspace[@]}" --test backends || status=$?
     return "$status"
 }

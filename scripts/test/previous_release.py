@@ -37,7 +37,7 @@ def export(commit: str, directory: Path) -> None:
 
 
 def report(outcomes: Iterable[Outcome], intended: dict[str, str]) -> bool:
-    """Prints the results in libtest's format, which `summary.awk` reads. Returns whether all are as expected."""
+    """Prints the results in libtest's format, which `summary.py` reads. Returns whether all are as expected."""
     unseen = dict(intended)
     problems = []
 

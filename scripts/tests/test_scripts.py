@@ -10,7 +10,7 @@ from pathlib import Path
 
 SCRIPTS = Path(__file__).resolve().parent.parent
 NOBODY = 65534
-TOOLS = """awk bash cat cp cut dirname echo env fold grep id mkdir mktemp mv nice python3 realpath rm sed sleep
+TOOLS = """bash cat cp cut dirname echo env fold grep id mkdir mktemp mv nice python3 realpath rm sed sleep
 sort tail timeout touch wc xargs"""
 
 # Logs its arguments, and starts the programs in `executables/` through the configured runner.
@@ -161,6 +161,18 @@ class Results(Checkout):
         self.prints("! redis::case failed:\n! two holders", 101)
         self.assertEqual(self.expect(1, "quick-suite").count("two holders"), 3)
 
+    def test_a_skip_needs_a_valid_reason(self):
+        self.install_all_except()
+        for status, result in [
+            (0, "ignored (not applicable: no queue)"),
+            (0, "ignored, full tier: slow"),
+            (1, "ignored, full tier: unknown"),
+            (1, "ignored, flaky"),
+            (1, "ignored"),
+        ]:
+            self.prints(f"test case ... {result}", 0)
+            self.assertEqual("UNEXPECTED SKIP case" in self.expect(status, "quick-suite"), status == 1)
+
 
 class Limit(Checkout):
     def test_a_build_that_advances_may_exceed_it(self):
@@ -168,11 +180,11 @@ class Limit(Checkout):
                    for _ in {1..7}; do "$RUSTC_WRAPPER" rustc; sleep 0.5; done"""
         self.install_all_except()
         self.program("executables/first", steps)
-        self.expect(0, "build", LOCKKIT_PART_LIMIT="3")
+        self.expect(0, "quick-suite", LOCKKIT_PART_LIMIT="3")
 
     def test_a_stuck_build_fails_even_if_it_prints(self):
         self.program("executables/first", "echo '   Compiling a'; while sleep 0.2; do echo retrying; done")
-        self.assertIn("nor advanced its build for 1 s", self.expect(1, "build", LOCKKIT_PART_LIMIT="1"))
+        self.assertIn("nor advanced its build for 1 s", self.expect(1, "quick-suite", LOCKKIT_PART_LIMIT="1"))
 
 
 class Workers(Checkout):

@@ -95,7 +95,7 @@ impl BackendRun {
         self.results.lock().repeats.push(line);
     }
 
-    /// `scripts/test/summary.awk` reads these lines.
+    /// `scripts/test/summary.py` reads these lines.
     pub(crate) fn print_summary(&self) {
         let Results { passed, failed, repeats } = &*self.results.lock();
         for repeat in repeats {

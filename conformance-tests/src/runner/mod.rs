@@ -217,7 +217,7 @@ fn trials(backends: &[Arc<BackendRun>], selection: &Selection<'_>) -> Vec<Trial>
     trials
 }
 
-/// `scripts/test/summary.awk` accepts only the first two reasons for a skip.
+/// `scripts/test/summary.py` accepts only the first two reasons for a skip.
 fn trial(backend: &Arc<BackendRun>, case: &Case, plan: Plan<'_>, show_output: bool) -> Trial {
     let planned = plan.includes(backend.subject, case);
     let backend = Arc::clone(backend);

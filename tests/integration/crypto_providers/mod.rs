@@ -96,7 +96,8 @@ fn an_application_takes_locks_over_tls_with_each_provider() {
     let etcd = Etcd::builder().tls().start().unwrap();
     let postgres = Postgres::builder().tls().start().unwrap();
     let mysql = MariaDb::builder().tls().start().unwrap();
-    let has_kubernetes = std::env::var_os("LOCKKIT_SKIP_KUBERNETES").is_none_or(|v| v.is_empty());
+    let missing = std::env::var("LOCKKIT_MISSING_PACKAGES").unwrap_or_default();
+    let has_kubernetes = !missing.contains("kubernetes-server") && !missing.contains("curl");
     let kubernetes = has_kubernetes.then(|| Kubernetes::start().unwrap());
     let url = |base: String, files| format!("{base}?op_timeout=9s&{}", url_parameters(files));
     let mut others = vec![

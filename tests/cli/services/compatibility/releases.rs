@@ -1,7 +1,9 @@
 //! The releases that `scripts/release/compatibility.sh` has built.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 #[derive(Debug, Clone)]
 pub(super) struct Release {
@@ -14,7 +16,9 @@ impl Release {
     /// Returns the releases from the oldest to the previous one.
     pub(super) fn all() -> &'static [Self] {
         static ALL: LazyLock<Vec<Release>> = LazyLock::new(|| {
-            script_variable("LOCKKIT_RELEASES").split_whitespace().map(Release::parse).collect()
+            let table = Path::new(ROOT).join("scripts/release/releases.tsv");
+            let table = std::fs::read_to_string(table).unwrap();
+            table.lines().filter(|row| !row.starts_with('#')).map(Release::parse).collect()
         });
         &ALL
     }
@@ -27,20 +31,17 @@ impl Release {
         Self::all().last().unwrap()
     }
 
-    fn parse(entry: &str) -> Self {
-        let (commit, format) = entry.split_once(':').unwrap();
-        Self { commit: commit.to_owned(), format: format.parse().unwrap() }
+    fn parse(row: &str) -> Self {
+        let columns: Vec<_> = row.split('\t').collect();
+        Self { commit: columns[0].to_owned(), format: columns[1].parse().unwrap() }
     }
 
     pub(super) fn program(&self, name: &str) -> PathBuf {
-        PathBuf::from(script_variable("LOCKKIT_RELEASES_DIR")).join(&self.commit).join(name)
+        let programs = Path::new(ROOT).join("target/release-checks/programs");
+        let path = programs.join(&self.commit).join(name);
+        assert!(path.exists(), "{path:?} is missing; run scripts/release/compatibility.sh");
+        path
     }
-}
-
-fn script_variable(name: &str) -> String {
-    let value = std::env::var(name);
-    assert!(value.is_ok(), "{name} is not set; run scripts/release/compatibility.sh");
-    value.unwrap()
 }
 
 /// The first format version with each kind of data.
