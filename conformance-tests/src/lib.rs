@@ -1,5 +1,4 @@
-//! The conformance suite that every lockkit backend must pass, with server fixtures, chaos tests
-//! and benchmark helpers.
+//! The conformance suite that every lockkit backend must pass, with server fixtures and chaos tests.
 //!
 //! To test a backend, implement [`Subject`] and pass it to [`main`] in a test target with `harness
 //! = false`. Several backends in one target run concurrently.
@@ -69,7 +68,7 @@
 //
 //   runner/        entry points, scheduling, leak check, verdicts, `RUNS.md`
 //   cases/         the conformance cases
-//   measure/       benchmark helpers
+//   measure/       resource usage
 //   tls_checks.rs  TLS checks that backends call from their own tests
 //   fixture/       the backend under test, the context of a case, assertions, child processes,
 //                  the lease log

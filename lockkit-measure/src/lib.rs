@@ -28,6 +28,6 @@ pub use flash_sale::FlashSale;
 pub use hdrhistogram::Histogram;
 pub use hot_key::{Contention, HotKey};
 pub use median::{Median, fairness};
-pub use round::{Round, TaskLatencies};
+pub use round::Round;
 pub use witness::{ExclusionChecker, ExclusionCheckers, Violations};
 pub use workload::Workload;

@@ -22,7 +22,7 @@ fn nanos(time: Duration) -> u64 {
 
 /// The latency histograms of one task in one round.
 #[derive(Debug, Clone)]
-pub struct TaskLatencies {
+pub(crate) struct TaskLatencies {
     acquires: Histogram<u64>,
     releases: Histogram<u64>,
     cycles: Histogram<u64>,
@@ -33,13 +33,13 @@ impl TaskLatencies {
     ///
     /// # Errors
     /// Fails only if the built-in histogram bounds are invalid, which would be a bug.
-    pub fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         Ok(Self { acquires: histogram()?, releases: histogram()?, cycles: histogram()? })
     }
 
     /// Records a cycle that has just ended. The acquire began at `start` and returned at `held`;
     /// the release began at `release`.
-    pub fn record(&mut self, start: Instant, held: Instant, release: Instant) {
+    pub(crate) fn record(&mut self, start: Instant, held: Instant, release: Instant) {
         let end = Instant::now();
         self.acquires.saturating_record(nanos(held - start));
         self.releases.saturating_record(nanos(end - release));
@@ -70,7 +70,11 @@ impl Round {
     ///
     /// # Errors
     /// Fails only if the built-in histogram bounds are invalid, which would be a bug.
-    pub fn new(tallies: &[TaskLatencies], took: Duration, faults: Violations) -> Result<Self> {
+    pub(crate) fn new(
+        tallies: &[TaskLatencies],
+        took: Duration,
+        faults: Violations,
+    ) -> Result<Self> {
         let mut acquires = histogram()?;
         let mut releases = histogram()?;
         let mut cycles = histogram()?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockkit_core::{DistributedLock, Error, LockExt, Request, Result};
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Result};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::round::{Round, TaskLatencies};
@@ -37,17 +37,14 @@ impl Workload {
 
     /// Runs the critical section. It is empty, except that a contended workload yields so that an
     /// overlapping holder can run and be detected.
-    ///
-    /// # Cancel safety
-    /// Cancel-safe.
-    pub async fn hold(self) {
+    async fn hold(self) {
         if matches!(self, Self::Contended { .. }) {
             tokio::task::yield_now().await;
         }
     }
 
     /// Returns the key that the task with index `task` locks.
-    pub fn key(self, task: usize) -> String {
+    fn key(self, task: usize) -> String {
         match self {
             Self::Uncontended { .. } => format!("measure:own:{task}"),
             Self::Contended { .. } => "measure:common".to_owned(),
@@ -85,14 +82,40 @@ impl Workload {
         Ok(round)
     }
 
-    /// Runs one round with a custom task body. `work` receives the task's index and deadline.
+    /// Runs one round of a store's raw commands. `cycle` receives the task's index and a key that no
+    /// other task uses, and acquires and releases that key.
     ///
     /// # Errors
-    /// The first error that a task returns, or [`Error::Unavailable`] if a task panics.
+    /// The first error of `cycle`.
     ///
     /// # Cancel safety
     /// Cancel-safe: dropping the future aborts the tasks.
-    pub async fn run<F>(self, time: Duration, work: impl Fn(usize, Instant) -> F) -> Result<Round>
+    pub async fn on_baseline<F: Future<Output = Result<()>> + Send>(
+        self,
+        time: Duration,
+        cycle: impl Fn(usize, Key) -> F + Clone + Send + 'static,
+    ) -> Result<Round> {
+        let cycles = |task, deadline| {
+            let cycle = cycle.clone();
+            async move {
+                let key = Key::new(format!("measure:bare:{task}"))?;
+                let mut tally = TaskLatencies::new()?;
+                // Runs at least once, because an empty round would report a cost of zero.
+                loop {
+                    let start = Instant::now();
+                    cycle(task, key.clone()).await?;
+                    tally.record(start, start, start);
+                    if Instant::now() >= deadline {
+                        return Ok(tally);
+                    }
+                }
+            }
+        };
+        self.run(time, cycles).await
+    }
+
+    /// Runs one round. `work` receives the task's index and deadline.
+    async fn run<F>(self, time: Duration, work: impl Fn(usize, Instant) -> F) -> Result<Round>
     where
         F: Future<Output = Result<TaskLatencies>> + Send + 'static,
     {

@@ -1,4 +1,4 @@
-//! Compares each backend with a baseline: a minimal lock that uses the store's driver directly.
+//! Compares each backend with a baseline: the store's raw commands for one acquire and release.
 //!
 //! ```sh
 //! cargo bench -p conformance-tests --bench baseline -- redis --round-trip 500
@@ -8,9 +8,8 @@
 //! | --- | --- |
 //! | `memory`, `sqlite [--dir DIR]` | The backend on one CPU, then on all CPUs |
 //! | `redis` | The backend with and without fencing tokens |
-//! | `etcd` | The backend against the baseline and against etcd's lock service |
-//! | `zookeeper` | The backend against the baseline and against the driver's lock recipe |
-//! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy against its own baseline |
+//! | `etcd`, `zookeeper` | The backend. `benches/peers` has their drivers' own locks |
+//! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy, against a minimal lock in a table |
 //! | `batches` | etcd and the SQL servers' `table` strategy, with enough tasks to form batches |
 //! | `hot-key [BACKEND]... [STRATEGY]...` | Starvation among 8 clients that compete for one key |
 //! | `held [BACKEND]... [STRATEGY]... [--locks N]` | Losses, CPU and memory with many held locks |
@@ -34,47 +33,26 @@
     reason = "a benchmark prints its results and aborts on any error"
 )]
 
-mod etcd;
 mod held;
 mod hot_key;
-mod memory;
-mod network;
-mod redis;
-mod sql;
-mod sql_statements;
-mod sqlite;
+mod ratio;
+mod raw;
+mod server;
 mod store;
 mod target;
-mod zookeeper;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
-use conformance_tests::measure::{Baseline, ROUNDS, Workload, compare, table};
 use conformance_tests::servers::keep_data_on_disk;
-use lockkit_core::DistributedLock;
 
-/// The duration of one round, for each of the baseline and the backend.
-const ROUND_DURATION: Duration = Duration::from_millis(300);
+use crate::server::Server;
+use crate::store::SQL_STRATEGIES;
 
-const WORKLOADS: [Workload; 3] = [
-    Workload::Uncontended { tasks: 1 },
-    Workload::Uncontended { tasks: 16 },
-    Workload::Contended { tasks: 8 },
-];
+const TASKS: [usize; 2] = [1, 16];
 
-/// Uses more tasks, to exercise multiplexing on the shared connection.
-const REDIS_WORKLOADS: [Workload; 3] = [
-    Workload::Uncontended { tasks: 1 },
-    Workload::Uncontended { tasks: 64 },
-    Workload::Contended { tasks: 8 },
-];
-
-const UNCONTENDED: [Workload; 2] =
-    [Workload::Uncontended { tasks: 1 }, Workload::Uncontended { tasks: 16 }];
-
-const MANY_TASKS: [Workload; 1] = [Workload::Uncontended { tasks: 64 }];
+/// Enough to form batches, and to exercise multiplexing on a shared connection.
+const MANY_TASKS: usize = 64;
 
 const NETWORK_BACKENDS: [&str; 5] = ["redis", "etcd", "zookeeper", "postgres", "mysql"];
 
@@ -127,8 +105,8 @@ fn parse_round_trip(benchmark: Option<&str>, args: &[String]) -> Result<Option<D
     let Some(backend) = benchmark.filter(|name| NETWORK_BACKENDS.contains(name)) else {
         return Err(format!("`--round-trip` applies only to {}", NETWORK_BACKENDS.join(", ")));
     };
-    let variable = format!("LOCKKIT_URL_{}", backend.to_uppercase());
-    if std::env::var_os(&variable).is_some() {
+    if server::external_url(backend).is_some() {
+        let variable = format!("LOCKKIT_URL_{}", backend.to_uppercase());
         return Err(format!("`--round-trip` cannot delay an external server; unset {variable}"));
     }
     Ok(Some(Duration::from_micros(micros)))
@@ -152,7 +130,6 @@ fn run_child_on_one_cpu(args: &[String]) {
 }
 
 async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Duration>) -> ExitCode {
-    let option = |name| option(args, name);
     if benchmark.is_some_and(|name| NETWORK_BACKENDS.contains(&name)) {
         println!("Added round-trip latency: {} µs", round_trip.unwrap_or_default().as_micros());
         println!("Target ratio without contention: 0.75 on loopback, 0.9 at 500 µs\n");
@@ -161,80 +138,10 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
         keep_data_on_disk();
     }
     match benchmark {
-        Some("memory") => {
-            let (baseline, lock) = memory::baseline_and_lock();
-            measure("memory: a map with a mutex", &WORKLOADS, baseline, lock).await;
-        }
-        Some("sqlite") => {
-            let fixture = sqlite::Fixture::new(option("--dir").as_deref());
-            let (baseline, lock) = sqlite::baseline_and_lock(&fixture).await;
-            measure(&format!("sqlite: {}", fixture.file().display()), &WORKLOADS, baseline, lock)
-                .await;
-        }
-        Some("redis") => {
-            let fixture = redis::Fixture::new(round_trip);
-            for (title, parameters) in [
-                ("redis: one server", "prefix=baseline:"),
-                ("redis: without fencing tokens", "prefix=baseline:&fences=false"),
-            ] {
-                measure(
-                    title,
-                    &REDIS_WORKLOADS,
-                    fixture.baseline().await,
-                    fixture.lock(parameters),
-                )
-                .await;
-            }
-        }
-        Some("etcd") => {
-            let fixture = etcd::Fixture::new(round_trip);
-            measure(
-                "etcd: a transaction and a delete",
-                &UNCONTENDED,
-                fixture.baseline().await,
-                fixture.lock(),
-            )
-            .await;
-            let contended = [Workload::Contended { tasks: 8 }];
-            for (title, scope, workloads) in [
-                ("etcd: lock service, one lease", etcd::LeaseScope::Shared, &UNCONTENDED[..]),
-                (
-                    "etcd: lock service, a lease per lock",
-                    etcd::LeaseScope::PerLock,
-                    &UNCONTENDED[..],
-                ),
-                ("etcd: lock service, a lease per task", etcd::LeaseScope::PerTask, &contended[..]),
-            ] {
-                measure(title, workloads, fixture.service(scope).await, fixture.lock()).await;
-            }
-        }
-        Some("zookeeper") => {
-            let fixture = zookeeper::Fixture::new(round_trip);
-            measure(
-                "zookeeper: create and list, delete",
-                &UNCONTENDED,
-                fixture.baseline().await,
-                fixture.lock(),
-            )
-            .await;
-            for (title, awaited) in [
-                ("zookeeper: the client's recipe, releases awaited", true),
-                ("zookeeper: the client's recipe, releases not awaited", false),
-            ] {
-                measure(title, &UNCONTENDED, fixture.recipe(awaited).await, fixture.lock()).await;
-            }
-        }
-        Some(name @ ("postgres" | "mysql")) => {
-            let fixture = sql::Fixture::new(name, round_trip);
-            let mut strategies = sql::STRATEGIES.to_vec();
-            if strategies.iter().any(|strategy| args.iter().any(|arg| arg == strategy)) {
-                strategies.retain(|strategy| args.iter().any(|arg| arg == strategy));
-            }
-            for strategy in strategies {
-                let title = format!("{name}: {strategy}");
-                measure(&title, &UNCONTENDED, fixture.baseline(strategy), fixture.lock(strategy))
-                    .await;
-            }
+        Some(name) if matches!(name, "memory" | "sqlite") || NETWORK_BACKENDS.contains(&name) => {
+            let server = Server::start(name, round_trip, option(args, "--dir").as_deref());
+            let tasks = if name == "redis" { [1, MANY_TASKS] } else { TASKS };
+            ratio::run(name, &server.url, &variants(name, args), &tasks).await;
         }
         Some("batches") => measure_batches().await,
         Some(name @ ("hot-key" | "held" | held::CHILD)) => {
@@ -260,31 +167,25 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
 
 /// The baselines send a request for each acquire and release, so the ratio shows what batches gain.
 async fn measure_batches() {
-    let etcd = etcd::Fixture::new(None);
-    measure("etcd", &MANY_TASKS, etcd.baseline().await, etcd.lock()).await;
-    drop(etcd);
-    for name in ["postgres", "mysql"] {
-        let server = sql::Fixture::new(name, None);
-        let title = format!("{name}: table");
-        measure(&title, &MANY_TASKS, server.baseline("table"), server.lock("table")).await;
+    for name in ["etcd", "postgres", "mysql"] {
+        let server = Server::start(name, None, None);
+        ratio::run(name, &server.url, &variants(name, &["table".to_owned()]), &[MANY_TASKS]).await;
     }
 }
 
-async fn measure(
-    title: &str,
-    workloads: &[Workload],
-    baseline: Arc<dyn Baseline>,
-    lock: Arc<dyn DistributedLock>,
-) {
-    let mut lines = Vec::new();
-    for workload in workloads {
-        lines.push(compare(*workload, &baseline, &lock, ROUNDS, ROUND_DURATION).await);
+/// Returns the URL query of each configuration to measure. `args` may select SQL strategies.
+fn variants(backend: &str, args: &[String]) -> Vec<String> {
+    match backend {
+        "redis" => vec![String::new(), "fences=false".to_owned()],
+        "zookeeper" => vec!["ttl=10s".to_owned()],
+        "postgres" | "mysql" => {
+            let mut strategies = SQL_STRATEGIES.to_vec();
+            strategies.retain(|strategy| args.iter().any(|arg| arg == strategy));
+            if strategies.is_empty() {
+                strategies = SQL_STRATEGIES.to_vec();
+            }
+            strategies.iter().map(|strategy| format!("pool=32&strategy={strategy}")).collect()
+        }
+        _ => vec![String::new()],
     }
-    println!("{}", table(title, &lines));
-    println!(
-        "{ROUNDS} alternating rounds of {ROUND_DURATION:?}; base = baseline, lock = lockkit.\n\
-         ratio: lock/base median throughput, with its per-round range. latency: base/lock median \
-         latency.\n\
-         Under contention a polling baseline is unfair: the task that just released usually wins.\n"
-    );
 }

@@ -10,9 +10,11 @@ use lockkit_redis::RedisLock;
 use lockkit_sql::{SqlLock, SqliteLock};
 use lockkit_zk::ZkLock;
 
-use crate::{etcd, redis, sql, sqlite, zookeeper};
+use crate::server::Server;
 
 const BACKENDS: [&str; 7] = ["memory", "sqlite", "redis", "etcd", "zookeeper", "postgres", "mysql"];
+
+pub(crate) const SQL_STRATEGIES: [&str; 4] = ["table", "version", "for-update", "advisory"];
 
 const SQLITE_STRATEGIES: [&str; 2] = ["table", "version"];
 
@@ -46,7 +48,7 @@ impl Options {
                 number.ok_or_else(|| format!("`{arg}` needs a positive integer"))
             };
             let among = |names: &[&'static str]| names.iter().copied().find(|name| name == arg);
-            match (arg.as_str(), among(&BACKENDS), among(&sql::STRATEGIES)) {
+            match (arg.as_str(), among(&BACKENDS), among(&SQL_STRATEGIES)) {
                 (_, Some(backend), _) => options.backends.push(backend),
                 (_, _, Some(strategy)) => options.strategies.push(strategy),
                 ("--params", ..) => options.params = Some(value()?.clone()),
@@ -58,7 +60,7 @@ impl Options {
                 // The caller applies this flag.
                 ("--in-memory", ..) => {}
                 _ => {
-                    let names = [&BACKENDS[..], &sql::STRATEGIES].concat().join(", ");
+                    let names = [&BACKENDS[..], &SQL_STRATEGIES].concat().join(", ");
                     return Err(format!("unknown argument `{arg}`; expected any of: {names}"));
                 }
             }
@@ -74,12 +76,12 @@ impl Options {
     pub(crate) async fn for_each_store(&self, measure: impl AsyncFn(&Store)) {
         for &backend in &self.backends {
             for strategy in self.strategies_of(backend) {
-                let (url, _server) = self.start(backend);
+                let server = Server::start(backend, None, self.dir.as_deref());
                 let strategy = strategy.map(|strategy| format!("strategy={strategy}"));
                 let params: Vec<_> = strategy.into_iter().chain(self.params.clone()).collect();
                 let params = params.join("&");
                 let name = with_params(backend, &params);
-                let url = with_params(&url, &params);
+                let url = with_params(&server.url, &params);
                 measure(&Store { name, url }).await;
             }
         }
@@ -88,34 +90,16 @@ impl Options {
     /// Returns a single `None` for a backend that has no strategies.
     fn strategies_of(&self, backend: &str) -> Vec<Option<&'static str>> {
         let supported: &[&'static str] = match backend {
-            "postgres" | "mysql" => &sql::STRATEGIES,
+            "postgres" | "mysql" => &SQL_STRATEGIES,
             "sqlite" => &SQLITE_STRATEGIES,
             _ => return vec![None],
         };
         let selected = |name: &&str| self.strategies.is_empty() || self.strategies.contains(name);
         supported.iter().copied().filter(selected).map(Some).collect()
     }
-
-    /// Returns the store's URL, and a value that stops or deletes the store when dropped.
-    fn start(&self, backend: &str) -> (String, Box<dyn Send>) {
-        fn started<F: Send + 'static>(
-            fixture: F,
-            url: impl Fn(&F) -> String,
-        ) -> (String, Box<dyn Send>) {
-            (url(&fixture), Box::new(fixture))
-        }
-        match backend {
-            "memory" => started((), |()| "memory:".to_owned()),
-            "sqlite" => started(sqlite::Fixture::new(self.dir.as_deref()), sqlite::Fixture::url),
-            "redis" => started(redis::Fixture::new(None), redis::Fixture::url),
-            "etcd" => started(etcd::Fixture::new(None), etcd::Fixture::url),
-            "zookeeper" => started(zookeeper::Fixture::new(None), zookeeper::Fixture::url),
-            _ => started(sql::Fixture::new(backend, None), sql::Fixture::url),
-        }
-    }
 }
 
-fn with_params(url: &str, params: &str) -> String {
+pub(crate) fn with_params(url: &str, params: &str) -> String {
     match params {
         "" => url.to_owned(),
         _ if url.contains('?') => format!("{url}&{params}"),

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::SHORT_GRACE_PERIOD;
-use lockkit_measure::history::{
-    Outcome, RunContext, SLACK, Violation, check, count_declared_overlaps,
-};
 
+use super::checker::{RunContext, SLACK, Violation, check, count_declared_overlaps};
 use super::child::ChildConfig;
 use super::fault::{self, Fault, FaultContext, FaultLog};
 use super::process::{History, Message, Process, receive_until};
+use super::record::Outcome;
 use super::timeline;
 
 /// How long to wait for the next message from any worker, including during shutdown.

@@ -10,9 +10,11 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     BootInstant, DistributedLock, Error, Event, LockExt, Mode, Request, Subscriber,
 };
-use lockkit_measure::history::{Holder, LockCycle, Outcome, watch_stalls};
+use lockkit_measure::history::Holder;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::record::{LockCycle, Outcome};
+use super::stalls::watch_stalls;
 use super::workload::{Workload, workloads};
 use crate::util::{parse_url, runtime};
 

@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
-use lockkit_measure::history::{RunContext, Stall};
 
+use super::checker::RunContext;
 use super::process::Process;
+use super::record::Stall;
 use super::routes::Routes;
 use crate::servers::{Disconnect, Proxy, Toward};
 

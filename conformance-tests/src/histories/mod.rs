@@ -33,18 +33,25 @@
 //! | `HISTORIES_PASSES` | Overrides the required number of grants, for long runs |
 
 mod chaos;
+mod checker;
+#[cfg(test)]
+mod checker_tests;
 mod child;
 mod fault;
 mod process;
+mod record;
 mod routes;
+mod stalls;
 mod timeline;
 mod workload;
 
 pub use chaos::{ChaosReport, ChaosTest};
+pub use checker::Violation;
 pub use child::child;
 pub(crate) use child::run_if_worker;
 pub(crate) use fault::LATENCY;
 pub use fault::{Fault, FaultContext};
 #[doc(inline)]
-pub use lockkit_measure::history::{Hold, LockCycle, Outcome, Stall, Violation};
+pub use lockkit_measure::history::Hold;
+pub use record::{LockCycle, Outcome, Stall};
 pub use routes::Routes;

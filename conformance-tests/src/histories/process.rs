@@ -1,17 +1,17 @@
 //! Starts, pauses and kills worker processes, and collects their records.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
-use lockkit_measure::history::{LockCycle, OpenHolds, Stall};
-use rustix::process::{Pid, Signal, kill_process};
+use lockkit_measure::history;
+use rustix::process::Signal;
 
 use super::child::ChildConfig;
+use super::record::{LockCycle, OpenHolds, Stall};
 
 /// A message from a worker process.
 #[derive(Debug)]
@@ -56,10 +56,10 @@ pub(super) struct Process {
     instance: Mutex<Instance>,
 }
 
-/// One operating system process. Killed and reaped when dropped.
+/// One run of a worker.
 #[derive(Debug)]
 struct Instance {
-    child: Child,
+    process: history::Process,
     /// When a fault killed the process.
     killed: Arc<OnceLock<BootInstant>>,
 }
@@ -72,11 +72,10 @@ impl Process {
 
     /// Pauses the process with SIGSTOP, and resumes it after `duration`.
     pub(super) fn pause(&self, duration: Duration) {
-        let instance = self.instance.lock();
-        let signal = |signal| kill_process(Pid::from_child(&instance.child), signal);
-        signal(Signal::STOP).expect("failed to pause the worker");
+        let process = &mut self.instance.lock().process;
+        process.signal(Signal::STOP).expect("failed to pause the worker");
         std::thread::sleep(duration);
-        signal(Signal::CONT).expect("failed to resume the worker");
+        process.signal(Signal::CONT).expect("failed to resume the worker");
     }
 
     /// Kills the process with SIGKILL and starts a replacement.
@@ -84,18 +83,13 @@ impl Process {
         let mut instance = self.instance.lock();
         // Read the clock before the kill, so that the process was certainly alive at that instant.
         instance.killed.get_or_init(BootInstant::now);
-        instance.child.kill().expect("failed to kill the worker");
+        instance.process.kill();
         *instance = Instance::start(&self.config, self.messages.clone());
     }
 
     /// Requests a graceful shutdown.
     pub(super) fn finish(&self) {
-        let mut instance = self.instance.lock();
-        let stdin = instance.child.stdin.take();
-        stdin
-            .expect("`finish` was called twice")
-            .write_all(b"\n")
-            .expect("failed to send the stop request");
+        self.instance.lock().process.stop();
     }
 }
 
@@ -104,16 +98,13 @@ impl Instance {
         let mut command =
             Command::new(std::env::current_exe().expect("failed to locate the test binary"));
         config.apply_to(&mut command);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("failed to spawn a worker");
-        let lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
         let index = config.index;
         let killed = Arc::new(OnceLock::new());
         let killed_at = Arc::clone(&killed);
-        std::thread::spawn(move || {
+        let process = history::Process::spawn(&mut command, move |lines| {
             let mut done = false;
             let mut open_holds = OpenHolds::default();
-            for line in lines.map_while(Result::ok) {
+            for line in lines {
                 if open_holds.track(index, &line) {
                     continue;
                 }
@@ -132,15 +123,7 @@ impl Instance {
                 }
             }
         });
-        Self { child, killed }
-    }
-}
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Self { process: process.expect("failed to spawn a worker"), killed }
     }
 }
 

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
-use lockkit_measure::history::{LockCycle, Outcome, Violation};
 use lockkit_measure::timeline::{Band, Bar, BarKind, Mark, MarkKind, Row, Timeline};
+
+use super::checker::Violation;
+use super::record::{LockCycle, Outcome};
 
 /// The time shown before and after the violation.
 const MARGIN: Duration = Duration::from_millis(500);

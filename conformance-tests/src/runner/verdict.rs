@@ -31,9 +31,11 @@ impl Verdict {
     /// Judges the case that has just ended in this process, and prints the reason as the last line.
     pub(crate) fn of_this_process(case: &Case, panicked: bool) -> Self {
         let history = leases::history();
+        let mut violation = history.violation();
         // A lost claim does not fail a case by itself, but a stall does not excuse it.
-        let violation =
-            history.violation().or_else(|| history.vanished_claim().filter(|_| panicked));
+        if panicked && violation.is_none() {
+            violation = history.vanished_claim();
+        }
         let late = timing::take_failures().join("; ");
         let (verdict, reason) = if let Some(violation) = violation {
             (Self::Failed, format!("safety violation: {violation}"))

@@ -2,7 +2,23 @@
 
 use lockkit_core::{BootInstant, Error, Guard};
 
-use super::record::{Hold, OUTCOME_UNKNOWN};
+/// A holder's observations of its guard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hold {
+    /// The fencing token, if the backend issues them.
+    pub fence: Option<u64>,
+    /// The first and last instant at which the holder considered the lock held. `None` if it never
+    /// did, for example because the process was paused before the acquire returned.
+    pub held_interval: Option<(BootInstant, BootInstant)>,
+    /// The last lease deadline that the holder observed.
+    pub deadline: BootInstant,
+    /// When the holder detected a loss, and the reason. The reason `unheard` means that the outcome
+    /// is unknown: the guard was dropped, the release failed or the process was killed.
+    pub loss: Option<(BootInstant, String)>,
+}
+
+/// The reason in [`Hold::loss`] when the holder could not observe how its claim ended.
+pub const OUTCOME_UNKNOWN: &str = "unheard";
 
 /// A guard, with the observations made by polling it.
 #[derive(Debug)]

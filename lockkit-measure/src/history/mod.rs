@@ -1,18 +1,14 @@
-//! Records what lock holders observe, and checks the merged history of several processes.
+//! What `lockkit compare --faults` and the chaos tests share: worker processes, the observations of
+//! their lock holders, and the checks of mutual exclusion and of the order of fencing tokens.
 //!
 //! All times come from the machine's boot-time clock, so the processes must share one machine.
-//!
-//! `conformance-tests` re-exports [`Violation`], [`Hold`], [`Outcome`], [`LockCycle`] and [`Stall`], which
-//! makes these types stable API.
 
-mod checker;
-#[cfg(test)]
-mod checker_tests;
+mod exclusion;
 mod holder;
-mod record;
-mod stalls;
+#[cfg(unix)]
+mod process;
 
-pub use checker::{RunContext, SLACK, Violation, check, count_declared_overlaps};
-pub use holder::Holder;
-pub use record::{Hold, LockCycle, OUTCOME_UNKNOWN, OpenHolds, Outcome, Stall};
-pub use stalls::watch_stalls;
+pub use exclusion::{HeldInterval, fences_out_of_order, overlaps};
+pub use holder::{Hold, Holder, OUTCOME_UNKNOWN};
+#[cfg(unix)]
+pub use process::Process;

@@ -152,8 +152,10 @@ impl EventLoop {
                     interests
                         .push((Event::Read(i, dir), PollFd::new(link.source(dir), PollFlags::IN)));
                 }
-                let due = link.due(dir).filter(|_| self.directions[dir].policy != Policy::Hold);
-                match due {
+                if self.directions[dir].policy == Policy::Hold {
+                    continue;
+                }
+                match link.due(dir) {
                     Some(due) if due <= now => {
                         let end = PollFd::new(link.target(dir), PollFlags::OUT);
                         interests.push((Event::Write(i, dir), end));

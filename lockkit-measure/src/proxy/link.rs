@@ -120,8 +120,10 @@ impl Link {
     pub(super) fn due(&self, dir: usize) -> Option<Instant> {
         let flow = &self.flows[dir];
         let connected = dir == 1 || self.connector.is_none();
-        let open = connected && !self.closed && flow.receiver_open;
-        flow.queue.front().filter(|_| open).map(|(due, _)| *due)
+        if !connected || self.closed || !flow.receiver_open {
+            return None;
+        }
+        flow.queue.front().map(|(due, _)| *due)
     }
 
     /// Reads once. Returns the byte count and, if the sender has closed, the item that forwards the

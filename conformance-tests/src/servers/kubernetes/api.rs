@@ -109,10 +109,13 @@ impl KubeApi {
             let body = serde_json::from_str(body).unwrap_or_else(|_| body.into());
             Some(KubeResponse { status: status.parse().ok()?, body })
         });
-        response.filter(|_| output.status.success()).ok_or_else(|| {
-            let error = String::from_utf8_lossy(&output.stderr);
-            ServerError::new(format!("{method} {path}: {}", error.trim_end()))
-        })
+        if output.status.success()
+            && let Some(response) = response
+        {
+            return Ok(response);
+        }
+        let error = String::from_utf8_lossy(&output.stderr);
+        Err(ServerError::new(format!("{method} {path}: {}", error.trim_end())))
     }
 
     /// Like [`request`](Self::request), but returns only the body.

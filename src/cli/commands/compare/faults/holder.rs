@@ -2,15 +2,14 @@
 //! boot, which all processes share.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use lockkit_measure::history::Process;
 use serde::{Deserialize, Serialize};
 
 use super::holder_program::SUBCOMMAND;
@@ -110,8 +109,7 @@ impl History {
 
 /// A process that acquires and releases one key in a loop. Dropping it kills the process.
 pub(in super::super) struct Holder {
-    process: Child,
-    reader: Option<JoinHandle<()>>,
+    pub(super) process: Process,
     pub(super) history: Arc<Mutex<History>>,
 }
 
@@ -128,30 +126,19 @@ impl Holder {
     }
 
     fn spawn(config: &Config) -> io::Result<Self> {
+        let mut command = Command::new(current_exe());
         // In its own process group, it does not receive the terminal's signals.
-        let process = Command::new(current_exe())
-            .arg0("lockkit")
-            .arg(SUBCOMMAND)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .process_group(0)
-            .spawn()?;
-        let mut holder = Self { process, reader: None, history: Arc::default() };
-        let output = holder.process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let history = Arc::clone(&holder.history);
-        let read = move || {
-            let lines = BufReader::new(output).lines().map_while(Result::ok);
-            for message in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
-                history.lock().record(message);
-            }
-        };
-        holder.reader = Some(std::thread::Builder::new().spawn(read)?);
-        holder.send(&serde_json::to_string(config)?)?;
-        Ok(holder)
-    }
+        command.arg0("lockkit").arg(SUBCOMMAND).process_group(0);
 
-    fn send(&mut self, line: &str) -> io::Result<()> {
-        writeln!(self.process.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?, "{line}")
+        let history = Arc::<Mutex<History>>::default();
+        let reported = Arc::clone(&history);
+        let mut process = Process::spawn(&mut command, move |lines| {
+            for message in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
+                reported.lock().record(message);
+            }
+        })?;
+        process.send(&serde_json::to_string(config)?)?;
+        Ok(Self { process, history })
     }
 
     pub(in super::super) fn last_grant(&self) -> Option<Grant> {
@@ -169,54 +156,24 @@ impl Holder {
 
     /// Makes the process keep its current lock until it is lost.
     pub(super) fn keep(&mut self) -> io::Result<()> {
-        self.send("keep")
-    }
-
-    /// Sends `signal`, unless the process has exited.
-    pub(super) fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        if !self.has_exited() {
-            kill_process(Pid::from_child(&self.process), signal)?;
-        }
-        Ok(())
-    }
-
-    /// Asks the process to release its lock and exit.
-    pub(super) fn stop(&mut self) {
-        self.process.stdin = None;
+        self.process.send("keep")
     }
 
     /// Whether waiting for a first grant is pointless.
     pub(in super::super) fn has_failed(&mut self) -> bool {
-        self.has_exited() || self.history.lock().failed
-    }
-
-    pub(super) fn has_exited(&mut self) -> bool {
-        !matches!(self.process.try_wait(), Ok(None))
+        self.process.has_exited() || self.history.lock().failed
     }
 
     /// Sends SIGKILL. An open hold lasts until now, or until its deadline if that is earlier.
     pub(in super::super) fn crash(&mut self) {
         let at = now();
-        self.kill();
+        self.process.kill();
         if let Some(grant) = self.history.lock().grants.last_mut()
             && !grant.released
             && grant.notified.is_none()
         {
             grant.until = grant.until.max(at.min(grant.deadline));
         }
-    }
-
-    /// Ends the process if it still runs, and reads the rest of its history.
-    pub(super) fn kill(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let _ = self.reader.take().map(JoinHandle::join);
-    }
-}
-
-impl Drop for Holder {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use lockkit_measure::history::Process;
 use lockkit_measure::proxy::{Disconnect, Policy, Toward};
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
@@ -160,10 +161,11 @@ impl Trial<'_, '_> {
             if is_before_fault && self.holders.iter_mut().any(Holder::has_failed) {
                 return Some(None);
             }
-            let connected = self.holders.iter().all(|holder| holder.history.lock().connected);
+            if !self.holders.iter().all(|holder| holder.history.lock().connected) {
+                return None;
+            }
             let mut grants = self.holders.iter().map(Holder::last_grant).enumerate();
-            let found = grants.find_map(|(index, grant)| Some((index, grant.filter(&wanted)?)));
-            found.filter(|_| connected).map(Some)
+            grants.find_map(|(index, grant)| Some((index, grant.filter(&wanted)?))).map(Some)
         });
         found.await.flatten().ok_or_else(|| {
             let cause = self.holders.iter().find_map(Holder::last_error);
@@ -210,7 +212,7 @@ impl Trial<'_, '_> {
             }
             Fault::Pause => {
                 self.injection.paused = true;
-                self.holders[target].signal(Signal::STOP)
+                self.holders[target].process.signal(Signal::STOP)
             }
             Fault::Partition => self.routes[target].set_policy(Policy::Hold),
             Fault::Slow => self.routes.iter().try_for_each(|route| route.set_delay(ttl / 30)),
@@ -244,18 +246,24 @@ impl Trial<'_, '_> {
         Ok(())
     }
 
+    fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
+        self.holders.iter_mut().map(|holder| &mut holder.process)
+    }
+
     async fn heal(&mut self) -> io::Result<()> {
         if let Some(command) = &mut self.command {
             command.terminate().await;
         }
-        let resumed = self.holders.iter_mut().try_for_each(|holder| holder.signal(Signal::CONT));
+        let resumed = self.processes().try_for_each(|process| process.signal(Signal::CONT));
         self.routes.iter().try_for_each(Route::heal).and(resumed)
     }
 
     /// Verifies from the history that the fault met a held lock, and that it was the only fault.
     fn verify(&mut self, target: usize, grant: Grant) -> Result<(), String> {
         let killed = (*self.fault == Fault::Kill).then_some(target);
-        if (0..HOLDERS).any(|index| Some(index) != killed && self.holders[index].has_exited()) {
+        if (0..HOLDERS)
+            .any(|index| Some(index) != killed && self.holders[index].process.has_exited())
+        {
             return Err("a holder process ended unexpectedly".to_owned());
         }
         let history = self.holders[target].history.lock();
@@ -278,10 +286,10 @@ impl Trial<'_, '_> {
     async fn clean_up(&mut self) {
         let _ = self.heal().await;
         self.injection.end = now();
-        self.holders.iter_mut().for_each(Holder::stop);
-        let exited = || self.holders.iter_mut().all(Holder::has_exited).then_some(());
+        self.processes().for_each(Process::stop);
+        let exited = || self.processes().all(Process::has_exited).then_some(());
         wait_until(CLEANUP_TIMEOUT, exited).await;
-        self.holders.iter_mut().for_each(Holder::kill);
+        self.processes().for_each(Process::kill);
         self.routes.clear();
 
         // Release what a killed or disconnected holder has left. Otherwise it expires.

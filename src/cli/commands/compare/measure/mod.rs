@@ -21,11 +21,10 @@ pub(crate) mod handover;
 mod hot_key;
 mod server_work;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::Key;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use lockkit_measure::{ExclusionCheckers, Median, Round, TaskLatencies, Workload};
+use lockkit_measure::{ExclusionCheckers, Median, Round, Workload};
 
 use self::cpu_time::CpuTime;
 use super::args::{CompareArgs, WorkloadKind};
@@ -221,23 +220,8 @@ async fn run_round(
 /// commands) with `tasks` concurrent tasks. It is measured before and after each workload, so that
 /// a change in machine load affects both sides of the cost ratio.
 async fn baseline_nanos(candidate: &Candidate, tasks: usize, time: Duration) -> crate::Result<f64> {
-    let cycles = |task, deadline| {
-        let client = candidate.clients[0].clone();
-        async move {
-            let key = Key::new(format!("measure:bare:{task}"))?;
-            let mut tally = TaskLatencies::new()?;
-            // Runs at least once, because an empty round would report a cost of zero.
-            loop {
-                let start = Instant::now();
-                client.bare(key.clone()).await?;
-                tally.record(start, start, start);
-                if Instant::now() >= deadline {
-                    return Ok(tally);
-                }
-            }
-        }
-    };
-    let cycles = Workload::Uncontended { tasks }.run(time, cycles);
+    let client = candidate.clients[0].clone();
+    let cycles = Workload::Uncontended { tasks }.on_baseline(time, move |_, key| client.bare(key));
     match tokio::time::timeout(time + BASELINE_TIMEOUT, cycles).await {
         Ok(round) => Ok(round?.cycle()),
         Err(_) => Err(crate::Error::unavailable(format!(

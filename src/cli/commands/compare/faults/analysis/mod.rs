@@ -1,15 +1,15 @@
 //! Derives the results of a trial from the holders' histories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockkit_measure::history::{self, LockCycle, RunContext, Violation};
+use lockkit_measure::history::{self, HeldInterval};
 
 use super::fault::Declared;
 use super::holder::{Grant, History, Span, nanos};
+use crate::BootInstant;
 use crate::cli::commands::compare::fault_report::{Hold, Observed, Outcome, Timeline};
 use crate::cli::store::key_state::millis;
-use crate::{BootInstant, Mode};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -59,7 +59,7 @@ fn analyze(histories: &[History], injection: &Injection) -> Observed {
     let by_holder = histories.iter().enumerate();
     let mut holds: Vec<Held> =
         by_holder.flat_map(|(holder, h)| h.grants.iter().map(move |g| (holder, *g))).collect();
-    holds.sort_by_key(|(_, grant)| grant.from);
+    holds.sort_by_key(|(_, grant)| (grant.from, grant.until));
     let (overlap, fences_out_of_order) = check(&holds, injection);
     let grace_period = first_grace_period(histories, injection);
     let is_covered = grace_period.is_some_and(|period| admits_second_holder(period, &holds));
@@ -128,62 +128,39 @@ fn admits_second_holder(period: Span, holds: &[Held]) -> bool {
 }
 
 /// Returns the total time with two holders, and the number of grants whose fencing token did not
-/// increase. The checker's other findings concern liveness, which a user's system does not promise.
+/// increase.
 fn check(holds: &[Held], injection: &Injection) -> (u64, u64) {
-    let passes: Vec<_> = holds.iter().map(to_pass).collect();
-    let held = |pass: &LockCycle| passes.iter().position(|other| other == pass).map(|i| holds[i].1);
-    let mut overlaps = Vec::new();
-    let mut out_of_order = BTreeSet::new();
-    let context = RunContext { ttl: injection.ttl, ..RunContext::default() };
-    for finding in history::check(&passes, &context) {
-        let (Violation::Overlap(one, other) | Violation::Fence(one, other)) = &finding else {
-            continue;
-        };
-        let (Some(earlier), Some(later)) = (held(one), held(other)) else { continue };
-        if matches!(finding, Violation::Overlap(..)) {
-            overlaps.push((later.from, later.until.min(earlier.until)));
-            continue;
-        }
+    let interval = |(index, &(_, grant)): (usize, &Held)| HeldInterval {
+        record: (index, grant),
+        is_shared: false,
+        fence: grant.fence,
+        from: BootInstant::from_nanos(grant.from),
+        until: BootInstant::from_nanos(grant.until),
+    };
+    let intervals: Vec<_> = holds.iter().enumerate().map(interval).collect();
+
+    let mut total = 0;
+    let mut covered = 0;
+    for ((_, earlier), (_, later)) in history::overlaps(&intervals) {
+        let until = later.until.min(earlier.until);
+        // An overlap with a hold that was observed only once still counts.
+        total += until.max(later.from + 1).saturating_sub(later.from.max(covered));
+        covered = covered.max(until);
+    }
+
+    let mut out_of_order = 0;
+    for ((_, earlier), (index, later)) in history::fences_out_of_order(&intervals) {
+        let is_repeated = holds[..*index].iter().any(|(_, other)| other.fence == later.fence);
         // If a store may revoke a lock, it may do so before the acquire returns. That grant has the
         // lower token, although its holder starts later.
         let revoked_in_flight = injection.declared.overlap
-            && later.fence < earlier.fence
             && later.requested < earlier.from
             && later.notified.is_some();
-        if !revoked_in_flight {
-            out_of_order.insert((other.process, later.requested));
+        if is_repeated || !revoked_in_flight {
+            out_of_order += 1;
         }
     }
-    overlaps.sort_unstable();
-    let mut total = 0;
-    let mut covered = 0;
-    for (from, until) in overlaps {
-        // An overlap with a hold that was observed only once still counts.
-        total += until.max(from + 1).saturating_sub(from.max(covered));
-        covered = covered.max(until);
-    }
-    (total, out_of_order.len() as u64)
-}
-
-fn to_pass(&(process, grant): &Held) -> LockCycle {
-    let [asked, from, until, deadline] =
-        [grant.requested, grant.from, grant.until, grant.deadline].map(BootInstant::from_nanos);
-    let fence = grant.fence;
-    let believed = Some((from, until));
-    LockCycle {
-        process,
-        key: String::new(),
-        mode: Mode::Exclusive,
-        requested_at: asked,
-        ended: from,
-        limit: from.since(asked),
-        outcome: history::Outcome::Granted(history::Hold {
-            fence,
-            held_interval: believed,
-            deadline,
-            loss: None,
-        }),
-    }
+    (total, out_of_order)
 }
 
 /// The writes that followed a write under a later grant.
@@ -226,9 +203,8 @@ impl StaleWrites {
 
 /// A holder has lost its lock if it was notified of that, or if a rival acquired it meanwhile.
 fn notified_first(holds: &[Held], injection: &Injection) -> Option<bool> {
-    let paused = injection.target.filter(|_| injection.paused);
     let losses = holds.iter().enumerate().filter_map(|(index, &(holder, grant))| {
-        if paused == Some((holder, grant.requested)) {
+        if injection.paused && injection.target == Some((holder, grant.requested)) {
             return None;
         }
         let rival = holds[index + 1..].iter().find(|(other, _)| *other != holder);

@@ -64,7 +64,7 @@ fn describe(server: &Server) -> String {
     let settings = server.settings.iter().map(|setting| setting.text.clone());
     // A server's own description of its role is more precise than that in the member list.
     let has_role = server.settings.iter().any(|setting| setting.check == "role");
-    let role = server.role.clone().filter(|_| !has_role);
+    let role = if has_role { None } else { server.role.clone() };
     let version = server
         .version
         .as_ref()

@@ -46,7 +46,10 @@ const COLUMNS: [Column; 8] = [
         longest_gap,
     ),
     (("crash recovery", "the median time from killing a holder to the next grant"), |service| {
-        let crashes = service.workloads.crash.as_ref().filter(|_| !has_faults(service))?;
+        if has_faults(service) {
+            return None;
+        }
+        let crashes = service.workloads.crash.as_ref()?;
         Some(format_millis(workloads::median_recovery(crashes)?).into())
     }),
     (
@@ -59,9 +62,10 @@ const COLUMNS: [Column; 8] = [
     (("hand-over", "the median time from a release to the next grant"), |service| {
         let workloads = &service.workloads;
         // With faults, the table has room for only two speed columns.
-        let is_full =
-            has_faults(service) && workloads.uncontended.is_some() && workloads.contended.is_some();
-        Some(format_micros(workloads.handover.as_ref().filter(|_| !is_full)?.time_us.p50).into())
+        if has_faults(service) && workloads.uncontended.is_some() && workloads.contended.is_some() {
+            return None;
+        }
+        Some(format_micros(workloads.handover.as_ref()?.time_us.p50).into())
     }),
 ];
 

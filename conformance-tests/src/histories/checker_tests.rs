@@ -4,11 +4,12 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Mode};
+use lockkit_measure::history::Hold;
 
 use super::checker::{
     MAX_IDLE_UNDER_FAULTS, RunContext, SLACK, Violation, check, count_declared_overlaps,
 };
-use super::record::{Hold, LockCycle, Outcome, Stall};
+use super::record::{LockCycle, Outcome, Stall};
 
 const SECOND: u64 = 1_000_000_000;
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);

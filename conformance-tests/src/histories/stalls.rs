@@ -13,7 +13,7 @@ const THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Reports every interval in which this process, the worker with index `process`, does not run.
 /// This needs a thread of its own.
-pub fn watch_stalls(process: usize, mut report: impl FnMut(Stall)) -> ! {
+pub(super) fn watch_stalls(process: usize, mut report: impl FnMut(Stall)) -> ! {
     loop {
         let from = BootInstant::now() + STEP;
         std::thread::sleep(STEP);

@@ -7,43 +7,44 @@ use std::fmt;
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Mode};
+use lockkit_measure::history::{self, Hold};
 
-use super::record::{Hold, LockCycle, Outcome, Stall};
+use super::record::{LockCycle, Outcome, Stall};
 
 /// The configuration of a run and the faults injected into it. The checker uses them to distinguish
 /// violations from expected effects. Each pair of instants is a start and an end.
 #[derive(Debug, Clone, Default)]
-pub struct RunContext {
+pub(super) struct RunContext {
     /// Intervals in which a process did not run, including injected pauses.
-    pub stalls: Vec<Stall>,
+    pub(super) stalls: Vec<Stall>,
     /// Intervals in which a fault revoked claims.
-    pub revocations: Vec<(BootInstant, BootInstant)>,
+    pub(super) revocations: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which a fault may have dropped volatile claims.
-    pub volatile_losses: Vec<(BootInstant, BootInstant)>,
+    pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which a restart or failover may have dropped claims. That explains a reported loss,
     /// but no overlap: the store must grant nothing during its grace period.
-    pub covered_losses: Vec<(BootInstant, BootInstant)>,
+    pub(super) covered_losses: Vec<(BootInstant, BootInstant)>,
     /// The grace period of a store that covers only the holders that can reach it. With `None`, it
     /// covers every holder.
-    pub short_grace_period: Option<Duration>,
+    pub(super) short_grace_period: Option<Duration>,
     /// Intervals in which a running process could not rely on reaching the store.
-    pub cut_offs: Vec<Stall>,
+    pub(super) cut_offs: Vec<Stall>,
     /// Intervals in which a fault may have closed the connections of one process, and with them its
     /// claims.
-    pub closed_sessions: Vec<Stall>,
+    pub(super) closed_sessions: Vec<Stall>,
     /// Intervals in which two servers may have granted locks independently.
-    pub split_brains: Vec<(BootInstant, BootInstant)>,
+    pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which clients may have been connected to a server that lacks newer claims.
-    pub stale_servers: Vec<(BootInstant, BootInstant)>,
+    pub(super) stale_servers: Vec<(BootInstant, BootInstant)>,
     /// Selects the keys whose claims are volatile: the store may drop them, as it does with a
     /// lock that is held by a connection.
-    pub volatile: Option<fn(&str) -> bool>,
+    pub(super) volatile: Option<fn(&str) -> bool>,
     /// Whether fencing tokens are unique across all keys, not only per key.
-    pub global_fences: bool,
+    pub(super) global_fences: bool,
     /// The TTL of all claims.
-    pub ttl: Duration,
+    pub(super) ttl: Duration,
     /// The intervals of all injected faults, or `None` if they were not recorded.
-    pub faults: Option<Vec<(BootInstant, BootInstant)>>,
+    pub(super) faults: Option<Vec<(BootInstant, BootInstant)>>,
 }
 
 /// A violation of a lock guarantee.
@@ -92,7 +93,7 @@ impl fmt::Display for Violation {
 /// How far an acquire may overrun its timeout. This is generous because workers, servers and
 /// proxies share one machine. It only has to catch hangs; the conformance cases check tighter
 /// bounds.
-pub const SLACK: Duration = Duration::from_secs(3);
+pub(super) const SLACK: Duration = Duration::from_secs(3);
 
 /// How long a key with waiters may have no holder while faults are being injected.
 pub(super) const MAX_IDLE_UNDER_FAULTS: Duration = Duration::from_secs(40);
@@ -103,22 +104,10 @@ const SERVER_LOSS_REASONS: [&str; 2] = ["gone", "session_ended"];
 /// The loss reason and the acquire errors that only occur under faults.
 const FAULT_ONLY_REASONS: [&str; 3] = ["expired", "unavailable", "configuration"];
 
-/// A grant, with the interval in which no incompatible claim may be held.
-struct HeldInterval<'a> {
-    pass: &'a LockCycle,
-    fence: Option<u64>,
-    from: BootInstant,
-    until: BootInstant,
-}
-
-impl HeldInterval<'_> {
-    fn is_shared(&self) -> bool {
-        self.pass.mode == Mode::Shared
-    }
-}
+type HeldInterval<'a> = history::HeldInterval<&'a LockCycle>;
 
 /// Returns all violations in `passes`.
-pub fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
+pub(super) fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut keys: BTreeMap<&str, Vec<HeldInterval<'_>>> = BTreeMap::new();
     let mut fences = HashSet::new();
@@ -159,7 +148,8 @@ pub fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
             // The claim may have been revoked before the acquire returned.
             continue;
         }
-        grants.push(HeldInterval { pass, fence: hold.fence, from, until });
+        let is_shared = pass.mode == Mode::Shared;
+        grants.push(HeldInterval { record: pass, is_shared, fence: hold.fence, from, until });
     }
     for (key, grants) in &keys {
         violations.extend(
@@ -168,12 +158,16 @@ pub fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
     }
     for mut grants in keys.into_values() {
         grants.sort_by_key(|grant| (grant.from, grant.until));
-        if let Some(Mode::Permit { limit }) = grants.first().map(|grant| grant.pass.mode) {
+        if let Some(Mode::Permit { limit }) = grants.first().map(|grant| grant.record.mode) {
             check_permit_limit(&grants, limit.get() as usize, &mut violations);
             check_permit_fence_order(&grants, &mut violations);
         } else {
-            check_exclusion(&grants, &mut violations);
-            check_fence_order(&grants, &mut violations);
+            for (&earlier, &later) in history::overlaps(&grants) {
+                violations.push(Violation::Overlap(earlier.clone(), later.clone()));
+            }
+            for (&earlier, &later) in history::fences_out_of_order(&grants) {
+                violations.push(Violation::Fence(earlier.clone(), later.clone()));
+            }
         }
     }
     violations.retain(|violation| !context.is_during_split_brain(violation));
@@ -182,7 +176,7 @@ pub fn check(passes: &[LockCycle], context: &RunContext) -> Vec<Violation> {
 
 /// Counts the overlaps that are allowed only because they happened during a fault that the backend
 /// declares as an exception to mutual exclusion.
-pub fn count_declared_overlaps(passes: &[LockCycle], context: &RunContext) -> usize {
+pub(super) fn count_declared_overlaps(passes: &[LockCycle], context: &RunContext) -> usize {
     let strict = RunContext {
         revocations: Vec::new(),
         closed_sessions: Vec::new(),
@@ -198,32 +192,13 @@ pub fn count_declared_overlaps(passes: &[LockCycle], context: &RunContext) -> us
     overlaps(&strict).saturating_sub(overlaps(context))
 }
 
-/// Checks each grant for overlap with two earlier grants: the reader and the writer whose holds
-/// ended last. `grants` must be sorted by start.
-fn check_exclusion(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
-    let mut reader: Option<&HeldInterval<'_>> = None;
-    let mut writer: Option<&HeldInterval<'_>> = None;
-    for grant in grants {
-        let conflicting = if grant.is_shared() { [writer, None] } else { [writer, reader] };
-        for before in conflicting.into_iter().flatten() {
-            if grant.from < before.until {
-                violations.push(Violation::Overlap(before.pass.clone(), grant.pass.clone()));
-            }
-        }
-        let longest = if grant.is_shared() { &mut reader } else { &mut writer };
-        if longest.is_none_or(|before| before.until < grant.until) {
-            *longest = Some(grant);
-        }
-    }
-}
-
 /// Checks that at most `limit` permits were held at a time.
 fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mut Vec<Violation>) {
     let mut holders: Vec<&HeldInterval<'_>> = Vec::new();
     for grant in grants {
         holders.retain(|before| grant.from < before.until);
-        if let Some(oldest) = holders.first().filter(|_| holders.len() >= limit) {
-            violations.push(Violation::Overlap(oldest.pass.clone(), grant.pass.clone()));
+        if holders.len() >= limit {
+            violations.push(Violation::Overlap(holders[0].record.clone(), grant.record.clone()));
         }
         holders.push(grant);
     }
@@ -234,39 +209,20 @@ fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mu
 fn check_permit_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
     let (mut by_start, mut by_end): (Vec<_>, Vec<_>) =
         grants.iter().map(|grant| (grant, grant)).unzip();
-    by_start.sort_by_key(|grant| grant.pass.requested_at);
-    by_end.sort_by_key(|grant| grant.pass.ended);
+    by_start.sort_by_key(|grant| grant.record.requested_at);
+    by_end.sort_by_key(|grant| grant.record.ended);
     let mut by_end = by_end.into_iter().peekable();
     let mut highest: Option<&HeldInterval<'_>> = None;
     for grant in by_start {
         while let Some(before) =
-            by_end.next_if(|before| before.pass.ended < grant.pass.requested_at)
+            by_end.next_if(|before| before.record.ended < grant.record.requested_at)
         {
             if highest.is_none_or(|highest| highest.fence < before.fence) {
                 highest = Some(before);
             }
         }
         if let Some(before) = highest.filter(|b| grant.fence.is_some() && grant.fence <= b.fence) {
-            violations.push(Violation::Fence(before.pass.clone(), grant.pass.clone()));
-        }
-    }
-}
-
-/// Checks that fencing tokens increase. Readers are only compared with writers, because concurrent
-/// readers may get their fencing tokens in any order.
-fn check_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Violation>) {
-    let mut reader: Option<&HeldInterval<'_>> = None;
-    let mut writer: Option<&HeldInterval<'_>> = None;
-    for grant in grants {
-        let before = if grant.is_shared() { [writer, None] } else { [writer, reader] };
-        for before in before.into_iter().flatten() {
-            if grant.fence.is_some() && grant.fence <= before.fence {
-                violations.push(Violation::Fence(before.pass.clone(), grant.pass.clone()));
-            }
-        }
-        let highest = if grant.is_shared() { &mut reader } else { &mut writer };
-        if highest.is_none_or(|before| before.fence < grant.fence) {
-            *highest = Some(grant);
+            violations.push(Violation::Fence(before.record.clone(), grant.record.clone()));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Mode};
+use lockkit_measure::history::{Hold, OUTCOME_UNKNOWN};
 
 /// The record of one lock cycle, from the acquire call to the release or failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,24 +33,6 @@ pub enum Outcome {
     Refused(String),
 }
 
-/// A holder's observations of its guard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hold {
-    /// The fencing token, if the backend issues them.
-    pub fence: Option<u64>,
-    /// The first and last instant at which the holder considered the lock held. `None` if it never
-    /// did, for example because the process was paused before the acquire returned.
-    pub held_interval: Option<(BootInstant, BootInstant)>,
-    /// The last lease deadline that the holder observed.
-    pub deadline: BootInstant,
-    /// When the holder detected a loss, and the reason. The reason `unheard` means that the outcome
-    /// is unknown: the guard was dropped, the release failed or the process was killed.
-    pub loss: Option<(BootInstant, String)>,
-}
-
-/// The reason in [`Hold::loss`] when the holder could not observe how its claim ended.
-pub const OUTCOME_UNKNOWN: &str = "unheard";
-
 /// Marks a completed cycle. Records need a prefix because the test harness also writes to stdout.
 const PASS_PREFIX: &str = "PASS ";
 
@@ -61,8 +44,7 @@ const RELEASING_PREFIX: &str = "RELEASING ";
 
 impl LockCycle {
     /// Encodes a completed cycle. The key and the reasons must not contain spaces.
-    #[doc(hidden)]
-    pub fn to_line(&self) -> String {
+    pub(super) fn to_line(&self) -> String {
         let Self { key, mode, requested_at: asked, ended, limit, outcome, .. } = self;
         let head = format!(
             "{PASS_PREFIX}{key} {} {} {} {}",
@@ -84,20 +66,17 @@ impl LockCycle {
     }
 
     /// Returns the line that a worker prints as soon as it holds the lock.
-    #[doc(hidden)]
-    pub fn to_acquired_line(&self) -> String {
+    pub(super) fn to_acquired_line(&self) -> String {
         self.to_line().replacen(PASS_PREFIX, ACQUIRED_PREFIX, 1)
     }
 
     /// Returns the line that a worker prints before it releases the lock.
-    #[doc(hidden)]
-    pub fn to_releasing_line(&self) -> String {
+    pub(super) fn to_releasing_line(&self) -> String {
         format!("{RELEASING_PREFIX}{} {}", self.key, self.requested_at.as_nanos())
     }
 
     /// Parses an output line of worker `process`. Returns `None` unless it is a completed cycle.
-    #[doc(hidden)]
-    pub fn from_line(process: usize, line: &str) -> Option<Self> {
+    pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
         Self::parse_after(PASS_PREFIX, process, line)
     }
 
@@ -143,13 +122,13 @@ impl LockCycle {
 /// The locks that a worker currently holds. If the worker is killed, the parent completes their
 /// records.
 #[derive(Debug, Default)]
-pub struct OpenHolds(Vec<LockCycle>);
+pub(super) struct OpenHolds(Vec<LockCycle>);
 
 impl OpenHolds {
     /// Applies an `ACQUIRED` or `RELEASING` line. Returns `false` for any other line.
     ///
     /// A worker can repeat the `ACQUIRED` line of a hold to report a renewed deadline.
-    pub fn track(&mut self, process: usize, line: &str) -> bool {
+    pub(super) fn track(&mut self, process: usize, line: &str) -> bool {
         if let Some(pass) = LockCycle::parse_after(ACQUIRED_PREFIX, process, line) {
             self.0.retain(|open| (&open.key, open.requested_at) != (&pass.key, pass.requested_at));
             self.0.push(pass);
@@ -162,7 +141,7 @@ impl OpenHolds {
 
     /// Completes the records of a worker that was killed at `at`. Each lock counts as held until
     /// the kill or its last reported deadline, whichever is earlier.
-    pub fn end_at(self, at: BootInstant) -> impl Iterator<Item = LockCycle> {
+    pub(super) fn end_at(self, at: BootInstant) -> impl Iterator<Item = LockCycle> {
         self.0.into_iter().map(move |mut pass| {
             if let Outcome::Granted(hold) = &mut pass.outcome {
                 let until = |(from, _)| (from, at.min(hold.deadline).max(from));
@@ -208,14 +187,12 @@ const STALL_PREFIX: &str = "STALL ";
 
 impl Stall {
     /// Encodes the stall.
-    #[doc(hidden)]
-    pub fn to_line(&self) -> String {
+    pub(super) fn to_line(&self) -> String {
         format!("{STALL_PREFIX}{} {}", self.from.as_nanos(), self.to.as_nanos())
     }
 
     /// Parses an output line of worker `process`. Returns `None` unless it is a stall.
-    #[doc(hidden)]
-    pub fn from_line(process: usize, line: &str) -> Option<Self> {
+    pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
         let (from, to) = line.split_once(STALL_PREFIX)?.1.split_once(' ')?;
         Some(Self { process, from: parse_instant(from)?, to: parse_instant(to)? })
     }
