@@ -29,8 +29,9 @@ pub fn connect(url: &str) -> Result<Lock> {
 pub fn connect_with(url: &str, require: Require) -> Result<Lock> {
     let lock = crate::connect::open(url)?;
     require.enforce(lock.core())?;
+    let core = lock.core().clone();
     let lock = Lock::new(lock);
     lock.ping()?;
-    std::thread::sleep(lock.as_async().core().short_grace_period_left().unwrap_or_default());
+    std::thread::sleep(core.short_grace_period_left().unwrap_or_default());
     Ok(lock)
 }

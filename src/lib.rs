@@ -34,12 +34,12 @@
 //! | Handle errors | [`Error`], [`Result`] | [`NotAcquired`], [`Lost`], [`LossReason`], [`Interrupted`], [`Failure`] |
 //! | Require guarantees | [`connect_with`], [`Require`] | [`Capabilities`], [`Capability`], [`Consistency`], [`Failover`], [`Fencing`], [`LeaseKind`] |
 //! | Receive events | [`LockExt::subscribe`], `Metrics`, `Traces` | [`Subscriber`], [`Event`], [`EventKind`], [`Events`], [`Subject`] |
-//! | Administer locks | [`DistributedLock::inspect`], [`DistributedLock::list`] | [`Holder`], [`Which`], [`Page`], [`Cursor`], [`Server`], [`Member`] |
+//! | Administer locks | [`DistributedLock::inspect`], [`DistributedLock::list`] | [`Holder`], [`Which`], [`Page`], [`Cursor`] |
 //! | Change stores | [`migration`] | [`FenceOffset`] |
-//! | Add a backend | [`backend`] | |
+//! | Add a backend | [`backend`] | [`support`] |
 //!
 //! The rest is plumbing, which applications rarely name: the futures [`Acquire`], [`TryAcquire`] and
-//! [`AcquireAll`], and [`BootInstant`], [`Token`], [`ClockSample`] and [`OperationCounter`]. Each backend's module and
+//! [`AcquireAll`], [`BootInstant`] and [`Token`]. Each backend's module and
 //! client type are needed only to build a client without a URL.
 //!
 //! # Features
@@ -67,6 +67,7 @@
 //! | `metrics-0-24` | The same for version 0.24, which has its own global recorder |
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
 //! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
+//! | `tls` | The `support::tls` module, for your own backend. It needs `ring` or an installed provider |
 //! | `cli` | The `lockkit` command-line tool, and the `cli` module for building it with your own backend |
 //!
 //! The network backends use rustls with aws-lc-rs. If your application uses ring, rustls then has
@@ -99,16 +100,15 @@ pub mod migration;
 mod traces;
 
 pub use connect::{connect, connect_with, connect_with_credentials, open};
-pub use lockkit_core::fencing;
 #[cfg(feature = "tower")]
 pub use lockkit_core::tower;
 pub use lockkit_core::{
-    Acquire, AcquireAll, BootInstant, Capabilities, Capability, ClockSample, Consistency,
-    Credentials, CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event,
-    EventKind, Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
+    Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
+    CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
+    Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
     Interrupted, JobOutcome, JobState, JobStatus, Key, LeaseKind, LockExt, LossReason, Lost,
-    Member, Memory, Mode, Names, NotAcquired, Observer, OperationCounter, Owner, Page, Request,
-    Require, Result, Server, Settings, Subject, Subscriber, Token, TryAcquire, Wait, Which, all,
+    Memory, Mode, Names, NotAcquired, Observer, Owner, Page, Request, Require, Result, Settings,
+    Subject, Subscriber, Token, TryAcquire, Wait, Which, all, fencing, support,
 };
 #[cfg(feature = "schedule")]
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};
@@ -165,14 +165,16 @@ pub mod testing {
 }
 
 /// Types for implementing a backend. Start with [`ClaimOps`](backend::ClaimOps), and
-/// [`register`](backend::register) the result.
+/// [`register`](backend::register) the result. [`support`] has optional building blocks, so a backend
+/// needs no other crate of lockkit.
 pub mod backend {
     pub use crate::connect::registry::register;
 
     pub use lockkit_core::{
-        Admin, AdminOps, Attempt, Bell, Claim, ClaimOps, Clock, Contender, Core, Deadline,
-        Descriptor, Lease, Priority, Released, Renewal, Resumption, SharedLease, Stage, Wake,
-        Watched, encoding, listing, url,
+        Admin, AdminOps, Attempt, Bare, Bell, Claim, ClaimOps, ClockSample, Contender, Core,
+        Deadline, Descriptor, Lease, Member, OperationCounter, PerRuntime, Prefix, Priority,
+        Released, Renewal, Resumption, Server, SharedLease, Stage, Wake, Watched, encoding,
+        listing, on_background_runtime, until_handed_off, url,
     };
 }
 

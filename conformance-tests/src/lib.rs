@@ -87,7 +87,6 @@ mod util;
 pub use async_trait::async_trait;
 pub use cases::case::{Case, Requirement};
 pub use fixture::context::Test;
-#[doc(hidden)]
 pub use fixture::eventually::{Limit, eventually};
 pub use fixture::nested::assert_not_reentrant;
 pub use fixture::simulated::Simulated;

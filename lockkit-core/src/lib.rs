@@ -1,7 +1,7 @@
 //! The lock trait, shared lock engine and in-memory backend of lockkit.
 //!
 //! Applications depend on the facade crate `lockkit` and call the methods of [`LockExt`]. Backends
-//! implement [`DistributedLock`], [`ClaimOps`] and [`AdminOps`].
+//! implement [`DistributedLock`], [`ClaimOps`] and [`AdminOps`], with the help of [`support`].
 //!
 //! # Terms
 //! - The *store* is the system that records locks, such as Redis or a database.
@@ -16,9 +16,9 @@
 
 // Each line imports only from the lines below it:
 //
+//   support   building blocks for backends: TLS, and exports of the lines below
 //   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
 //   fencing   the statements with which a resource checks fencing tokens
-//   tls       certificates and the crypto provider, for the built-in backends
 //   ext       `LockExt` and its recipes
 //   api       `DistributedLock`, `Core`, futures, guards, `ClaimOps`, `AdminOps`
 //   driver    runs each claim's state machine: requests, local queue, re-entrancy
@@ -43,9 +43,6 @@ mod runtime;
 pub mod support;
 #[cfg(feature = "testing")]
 pub mod testing;
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub mod tls;
 #[cfg(feature = "tower")]
 pub mod tower;
 mod types;
@@ -68,7 +65,7 @@ pub use crate::ext::{
 pub use crate::ext::{Occurrence, Schedule, ScheduleOutcome};
 pub use crate::machine::admission::Priority;
 pub use crate::memory::Memory;
-pub use crate::runtime::{PerRuntime, on_background_runtime, runs_tasks, until_handed_off};
+pub use crate::runtime::{PerRuntime, on_background_runtime, until_handed_off};
 pub use crate::types::{
     BootInstant, Capabilities, Capability, Clock, ClockSample, Consistency, Cursor, Error, Event,
     EventKind, Failover, Failure, Fencing, Holder, Key, LeaseKind, LossReason, Lost, Member, Mode,

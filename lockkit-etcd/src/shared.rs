@@ -42,7 +42,7 @@ impl Shared {
                 endpoints: Arc::clone(&endpoints),
                 quorum: Arc::clone(&leases.quorum),
             };
-            Batcher::new(store, core.batch_counter())
+            core.batcher(store)
         });
         Self { core, endpoints, deployment, leases, batcher, notifier, suffixes, prefix, names }
     }

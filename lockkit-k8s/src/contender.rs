@@ -124,7 +124,7 @@ impl K8sContender {
             let is_own = current.as_ref().is_some_and(|current| self.is_in(&current.record));
             if let Some(current) = &current {
                 self.check_uncoordinated(&current.record)?;
-                if let Some(holder) = current.holder().filter(|_| !is_own) {
+                if !is_own && let Some(holder) = current.holder() {
                     if stage == Stage::Try && current.record.write_stamp().is_none() {
                         self.shared.core.warn(NO_STAMP);
                     }

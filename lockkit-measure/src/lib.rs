@@ -7,19 +7,16 @@
 //!
 //! Workloads also check safety: a [`ExclusionChecker`] counts overlapping holders and fencing tokens that
 //! fail to increase.
+//!
+//! The modules are the parts of a fault test that `lockkit compare` and `conformance-tests` share.
 
 mod flash_sale;
-// The hidden modules are shared by `lockkit compare` and `conformance-tests`. They are not public
-// API, except for the types that `conformance-tests` re-exports.
-#[doc(hidden)]
 pub mod history;
 mod hot_key;
 mod median;
 #[cfg(unix)]
-#[doc(hidden)]
 pub mod proxy;
 mod round;
-#[doc(hidden)]
 pub mod timeline;
 mod witness;
 mod workload;

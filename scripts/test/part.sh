@@ -87,6 +87,9 @@ part_lint() {
         ':!examples/lockfile' ':!*/lib.rs'; then
         fail "these tests never run; move them to the crate's tests/ folder"
     fi
+    if git grep --untracked -E 'doc\(hidden\)' -- '*.rs'; then
+        fail "these items are hidden; make them private, or document them"
+    fi
     python3 -m unittest discover --start-directory scripts/tests
     part_lint_rust
 }
@@ -317,10 +320,7 @@ test_workspace() {
     cargo test --locked "${manifest[@]}"
 }
 
-part_external_backend() {
-    test_workspace examples/lockfile
-    scripts/release/backend-api.sh
-}
+part_external_backend() { test_workspace examples/lockfile; }
 
 part_other_drivers() { test_workspace examples/other-drivers; }
 

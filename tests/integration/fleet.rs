@@ -307,7 +307,7 @@ impl Fleet {
         assert_eq!(job.last_success.map(relative), recorded, "{}", context());
         let after_success = success.map_or(0, |run| truth.slot(timetable, run.slot) + interval);
         let first = truth.first_slot(timetable).max(after_success);
-        let running = last.filter(|_| expected == JobState::Running);
+        let running = if expected == JobState::Running { last } else { None };
         let is_running =
             running.is_some_and(|run| !run.is_retry && truth.slot(timetable, run.start) == first);
         // A schedule whose first call is still waiting has no text yet.

@@ -16,6 +16,7 @@ pub(super) struct Parent {
     pub(super) label: &'static str,
 }
 
+/// # For wrappers: a client that is built from others
 impl Core {
     /// Creates the core of a client that runs the [contenders](crate::Contender) of other clients.
     /// Each of the `parts` is the core of one such client, with a label for messages.

@@ -45,13 +45,10 @@ pub struct Descriptor {
     /// It takes the parameters that it supports.
     pub schema: Option<fn(&mut Params) -> Result<String>>,
     /// Returns the port of a host without one, if URLs of this scheme list TCP servers.
-    #[doc(hidden)]
     pub default_port: fn(&str) -> Option<u16>,
     /// Describes the network connections of a URL's client. It must not contact the store.
-    #[doc(hidden)]
     pub connections: Option<fn(&ConnectUrl) -> Result<Connections>>,
     /// Whether `names=raw` rejects ordinary keys, such as the test keys of `lockkit doctor`.
-    #[doc(hidden)]
     pub restricts_raw_names: bool,
 }
 

@@ -13,6 +13,7 @@ pub(super) struct FailoverSafety {
     risk: OnceLock<Box<str>>,
 }
 
+/// # For backends: failover safety
 impl Core {
     /// Whether [`Require::failover_safe`](crate::Require::failover_safe) is enforced on this
     /// client.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Core;
-use crate::types::{Check, Error, Finding, Level, Result, Status};
-use crate::util::Mutex;
+use crate::backend::Names;
+use crate::types::{Check, Error, EventKind, Finding, Key, Level, Result, Status, encoding};
+use crate::util::{Mutex, redact};
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
@@ -19,13 +20,54 @@ fn warning(finding: &Finding) -> String {
     format!("{finding} [{}]", finding.check.name())
 }
 
+/// # For backends: warnings and findings
 impl Core {
+    /// Reports a configuration that works but weakens a guarantee. `message` names the cause and
+    /// the remedy. Each distinct message is logged once through `tracing`, with the target
+    /// `lockkit`.
+    pub fn warn(&self, message: impl Into<Arc<str>>) {
+        let message = message.into();
+        let mut warnings = self.0.warnings.lock();
+        let is_new = !warnings.contains(&message);
+        if is_new {
+            warnings.push(Arc::clone(&message));
+        }
+        drop(warnings);
+
+        if let Some((parent, label)) = self.parent() {
+            return parent.warn(format!("{label}: {message}"));
+        }
+        if is_new {
+            self.0.client.events.log_warning(Arc::clone(&message));
+        }
+        self.0.client.events.emit(|| (None, EventKind::Warning { message }));
+    }
+
+    /// Warns, once per client, if the [`encoding`] changes `key`. It applies only
+    /// if the client's `prefix` is empty and `names` is not set, which suggests that the locks are
+    /// shared with another library.
+    pub fn warn_if_encoded(&self, key: &Key, prefix: &str, names: Option<Names>) {
+        let warned = &self.0.warned_of_encoding;
+        if names.is_some() || !prefix.is_empty() || warned.load(Ordering::Relaxed) {
+            return;
+        }
+        if key.encoded() != key.as_str() && !warned.swap(true, Ordering::Relaxed) {
+            let stored = encoding::encode(&redact(key.as_str())).into_owned();
+            let key = key.redacted();
+            self.warn(format!(
+                "`{key}` is stored as `{stored}`, so it does not exclude another library's lock of \
+                 the same name; set `names=raw` to share such locks (on all lockkit clients at once, \
+                 because the two forms do not exclude each other), or `names=encoded` to silence \
+                 this warning"
+            ));
+        }
+    }
+
     /// Emits the warning for `finding`, if its level has one and it is not acknowledged.
     ///
     /// # Errors
     /// [`Error::Unsupported`] if failover safety is required and the
     /// finding contradicts that, even if it is acknowledged. The backend must not use the server.
-    #[doc(hidden)]
     pub fn report(&self, finding: &Finding) -> Result<()> {
         let is_unverified = finding.level == Level::Unverified && self.requires_failover_safety();
         if finding.level == Level::FailoverRisk || is_unverified {
@@ -38,7 +80,6 @@ impl Core {
     }
 
     /// Like [`report`](Self::report), for a warning that refuses nothing.
-    #[doc(hidden)]
     pub fn warn_about(&self, finding: &Finding) {
         self.keep(finding);
         if !self.is_acknowledged(finding.check) {
@@ -51,7 +92,6 @@ impl Core {
     ///
     /// # Errors
     /// [`Error::Configuration`] for the first [refusal](Finding::refusal) that is not acknowledged.
-    #[doc(hidden)]
     pub fn check_refusals(&self, findings: &[Finding]) -> Result<()> {
         let refuses = |finding: &&Finding| finding.refuses && !self.is_acknowledged(finding.check);
         let Some(finding) = findings.iter().find(refuses) else { return Ok(()) };
@@ -71,20 +111,17 @@ impl Core {
     }
 
     /// Suppresses this client's warnings about `check`.
-    #[doc(hidden)]
     pub fn acknowledge(&self, check: Check) {
         self.0.findings.acknowledged.fetch_or(check.bit(), Ordering::Relaxed);
     }
 
     /// Whether the warnings about `check` are suppressed.
-    #[doc(hidden)]
     pub fn is_acknowledged(&self, check: Check) -> bool {
         let added = self.0.findings.acknowledged.load(Ordering::Relaxed);
         (added | self.settings().acknowledged) & check.bit() != 0
     }
 
     /// Returns the findings behind all warnings and refusals so far, including the acknowledged ones.
-    #[doc(hidden)]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut explained: Vec<Arc<str>> = Vec::new();

@@ -26,7 +26,14 @@ pub(super) struct GraceState {
     latest_end: Mutex<Option<BootInstant>>,
 }
 
-/// The grace period of one store, or of one shard of it.
+/// The grace period of one store, or of one shard of it: after a restart or failover that can have
+/// lost locks, the store grants none until their holders have noticed.
+///
+/// 1. Call [`Core::set_grace_period`] when you create the client.
+/// 2. On each new connection, read the server's [`Incarnation`]. Unless the period
+///    [`knows`](Self::knows) it, store its [`Sighting`] and [`observe`](Self::observe) it.
+/// 3. Call [`check`](Self::check) before each attempt, but not before a renewal or a release.
+/// 4. Call [`Core::verify_claims`] when a connection ends.
 #[derive(Debug)]
 pub struct GracePeriod {
     core: Core,
@@ -128,15 +135,15 @@ fn merge(stored: &[Sighting], seen: &[Sighting]) -> Vec<Sighting> {
     sightings
 }
 
+/// # For backends and tools: the grace period
 impl Core {
-    /// Declares that the store can lose locks, and sets the length of its [`GracePeriod`].
-    #[doc(hidden)]
+    /// Declares that the store can lose locks, and sets the length of its [`GracePeriod`]. Zero turns
+    /// the period off. Only the first call has an effect.
     pub fn set_grace_period(&self, length: Duration) {
         self.0.grace.length.get_or_init(|| length.min(MAX_LEASE));
     }
 
     /// The shortest grace period of this client's stores, if any of them has one.
-    #[doc(hidden)]
     pub fn grace_period(&self) -> Option<Duration> {
         let own = self.0.grace.length.get().copied().filter(|length| !length.is_zero());
         self.parts().iter().filter_map(Self::grace_period).chain(own).min()
@@ -144,7 +151,6 @@ impl Core {
 
     /// Makes every holder confirm its claim with a renewal now. Backends call it when a connection has
     /// ended, or the primary has changed.
-    #[doc(hidden)]
     pub fn verify_claims(&self) {
         self.client().verify_claims();
         if let Some((parent, _)) = self.parent() {
@@ -153,7 +159,6 @@ impl Core {
     }
 
     /// Whether this client holds any lock.
-    #[doc(hidden)]
     pub fn holds_claims(&self) -> bool {
         self.client().queues.has_holders()
             || self.parent().is_some_and(|(parent, _)| parent.holds_claims())
@@ -161,7 +166,6 @@ impl Core {
 
     /// Describes the grace period for `doctor`. `obstacle` is the cause and the remedy, if a client cannot
     /// detect a change.
-    #[doc(hidden)]
     pub fn grace_period_finding(&self, obstacle: Option<(&str, &str)>) -> Finding {
         let (status, text) = match (self.grace_period(), obstacle) {
             (None, _) => (
@@ -187,7 +191,6 @@ impl Core {
     }
 
     /// The time left of each store's grace period, as far as this client has found one.
-    #[doc(hidden)]
     pub fn grace_periods_left(&self) -> impl Iterator<Item = Duration> {
         let now = BootInstant::now();
         let stores = self.parts().iter().chain([self]);
@@ -196,7 +199,6 @@ impl Core {
     }
 
     /// The time left of the periods that end within [`SHORT_GRACE_PERIOD`], such as that of a new server.
-    #[doc(hidden)]
     pub fn short_grace_period_left(&self) -> Option<Duration> {
         self.grace_periods_left().filter(|left| *left <= SHORT_GRACE_PERIOD).max()
     }
@@ -205,7 +207,6 @@ impl Core {
     ///
     /// # Cancel safety
     /// Cancel-safe.
-    #[doc(hidden)]
     pub async fn await_short_grace_period(&self) {
         if let Some(left) = self.short_grace_period_left() {
             self.scheduler().sleep_until(self.scheduler().now() + left).await;
@@ -219,7 +220,6 @@ impl Core {
     ///
     /// # Cancel safety
     /// Same as `acquire`.
-    #[doc(hidden)]
     pub async fn outlast_grace_periods<T, F>(&self, mut acquire: impl FnMut() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,

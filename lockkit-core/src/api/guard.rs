@@ -77,14 +77,12 @@ impl Guard {
     }
 
     /// Returns the TTL that the store has granted, or `None` if the lock is no longer held.
-    #[doc(hidden)]
     pub fn granted_ttl(&self) -> Option<Duration> {
         self.0.live.lease_length().map(|length| length.ttl)
     }
 
     /// Returns the longest `lead` of [`expiring`](Self::expiring) that a slow store does not trigger,
     /// or zero if the lock is no longer held.
-    #[doc(hidden)]
     pub fn max_lead_time(&self) -> Duration {
         let Some(length) = self.0.live.lease_length() else { return Duration::ZERO };
         length.max_lead_time().saturating_sub(self.0.live.stop_margin())
@@ -104,7 +102,6 @@ impl Guard {
     }
 
     /// Returns the error of the last renewal, if the lock is still held although that one failed.
-    #[doc(hidden)]
     pub fn renewal_error(&self) -> Option<Arc<Error>> {
         self.0.live.renewal_error()
     }

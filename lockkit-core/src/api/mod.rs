@@ -2,6 +2,7 @@
 
 mod acquire;
 mod admin;
+mod application;
 mod arc;
 mod bare;
 mod combined;
@@ -20,10 +21,12 @@ mod ops;
 mod overload;
 mod overtaken;
 mod reentry;
+mod requests;
 mod require;
 mod resolve;
 mod resume;
 mod slow;
+mod start;
 mod store_clock;
 mod weakened;
 

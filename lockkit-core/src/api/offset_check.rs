@@ -47,13 +47,13 @@ pub fn schedule_offset_check(lock: &Arc<dyn DistributedLock>) {
     }
 }
 
+/// # For tools: the fence offset
 impl Core {
     /// Runs the scheduled check, once: a client with a `fence_offset` records it, and one without
     /// warns if it finds a record. If the store is unavailable, the check remains scheduled.
     ///
     /// # Cancel safety
     /// If cancelled, the check is not repeated.
-    #[doc(hidden)]
     pub async fn check_fence_offset(&self) {
         let check = &self.0.offset_check;
         let Some(client) = check.client.get().and_then(Weak::upgrade) else { return };

@@ -4,6 +4,7 @@ use super::Core;
 use crate::backend::Deadline;
 use crate::driver::QueuedRequest;
 
+/// # For backends: overload
 impl Core {
     /// Draws a copy of an overdue request from the client's budget for copies and retries. Returns
     /// `false` if the copy must not be sent.
@@ -14,8 +15,8 @@ impl Core {
         self.outermost().client().allows_copy(deadline.priority())
     }
 
-    /// Counts a request that waits in a queue of the backend.
-    #[doc(hidden)]
+    /// Counts a request that waits in a queue of the backend, until the result is dropped or marked as
+    /// [sent](QueuedRequest::sent).
     pub fn queued_request(&self) -> QueuedRequest {
         QueuedRequest::new(self.outermost().client())
     }

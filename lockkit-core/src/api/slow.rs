@@ -16,6 +16,7 @@ pub(super) struct SlowStore {
     last_step: AtomicU64,
 }
 
+/// # For backends: deadlines and slow stores
 impl Core {
     /// Returns a deadline `timeout` from now, for a request that the backend starts by itself.
     pub fn deadline(&self, timeout: Duration) -> Deadline {
@@ -23,19 +24,16 @@ impl Core {
     }
 
     /// The deadline of an operation for the claims with this `ttl`.
-    #[doc(hidden)]
     pub fn deadline_for_ttl(&self, ttl: Duration, timeout: Duration) -> Deadline {
         Deadline::new(timeout, self.settings().op_timeout_for(ttl))
     }
 
     /// The deadline of work that has no deadline of its own, such as a cleanup.
-    #[doc(hidden)]
     pub fn background_deadline(&self) -> Deadline {
         self.deadline(self.settings().ttl.max(MIN_BACKGROUND_TIMEOUT).max(self.op_timeout()))
     }
 
     /// How long a step of a handshake or of background work may go without a response.
-    #[doc(hidden)]
     pub fn silence_limit(&self) -> Duration {
         timing::silence_limit(self.settings().ttl.min(resolve::MAX_LEASE), self.op_timeout())
     }
@@ -48,7 +46,6 @@ impl Core {
     ///
     /// # Cancel safety
     /// As cancel-safe as `handshake`.
-    #[doc(hidden)]
     pub async fn handshake<T>(
         &self,
         connect_timeout: Option<Duration>,
@@ -65,7 +62,6 @@ impl Core {
 
     /// Records that the store has responded to a handshake that began at `started`. The first moments
     /// do not count, because the kernel accepts connections even for a frozen server.
-    #[doc(hidden)]
     pub fn record_handshake_step(&self, started: BootInstant) {
         if BootInstant::now().since(started) >= self.op_timeout() / 8 {
             self.record_step();
@@ -74,7 +70,6 @@ impl Core {
 
     /// Records that the store has responded to one step of connecting, so that a later step that
     /// times out is repeated with more time.
-    #[doc(hidden)]
     pub fn record_step(&self) {
         self.0.slow.last_step.store(BootInstant::now().as_nanos(), Ordering::Relaxed);
     }

@@ -7,9 +7,9 @@ use crate::machine::timing;
 use crate::types::{Check, ClockSample, Finding, LeaseKind, Status};
 use crate::util::rounded;
 
+/// # For backends: the store's clocks
 impl Core {
     /// Keeps a sample of the store's clock, which a response has provided at no cost.
-    #[doc(hidden)]
     pub fn record_store_clock(&self, reading: Option<ClockSample>) {
         if reading.is_some() {
             *self.0.store_clock.lock() = reading;
@@ -28,7 +28,6 @@ impl Core {
 
     /// Compares the clocks of named servers, each of which may come to decide when a lock expires.
     /// Returns `None` if there is nothing to compare, or if locks do not expire by a clock.
-    #[doc(hidden)]
     pub fn compare_clocks(&self, clocks: &[(String, ClockSample)]) -> Option<Finding> {
         if clocks.len() < 2 || self.capabilities().lease != LeaseKind::Expires {
             return None;

@@ -95,11 +95,6 @@ impl<T: Clone + Send + Sync + 'static, E: Clone + Send + Sync + 'static> Connect
         drop(discarded);
     }
 
-    /// Whether the latest attempt was dropped unfinished, because its runtime has shut down.
-    pub fn was_interrupted(&self) -> bool {
-        self.0.lock().attempt.as_ref().is_some_and(|attempt| attempt.has_changed().is_err())
-    }
-
     /// Discards the connection. Later ones serve only the requests that wait for them.
     pub fn close(&self) {
         self.0.lock().closed = true;
@@ -154,7 +149,7 @@ mod tests {
         assert_eq!(slot.current(), Some(("a", 1)));
         slot.close();
         assert_eq!(slot.connect(None, ready(Ok("b"))).await, Some(Ok(("b", 2))));
-        assert_eq!((slot.current(), slot.was_interrupted()), (None, false));
+        assert_eq!(slot.current(), None);
     }
 
     #[tokio::test]
@@ -164,7 +159,6 @@ mod tests {
         let handle = runtime.handle().clone();
         runtime.shutdown_background();
         assert_eq!(slot.connect(Some(&handle), pending()).await, None);
-        assert!(slot.was_interrupted());
         assert_eq!(slot.connect(None, ready(Ok("a"))).await, Some(Ok(("a", 1))));
     }
 }

@@ -103,7 +103,6 @@ impl<C> BackendError<C> {
     }
 
     /// Replaces the text of the source in the message.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_source_text(mut self, text: impl Into<Box<str>>) -> Self {
         self.failure.source_text = Some(text.into());

@@ -63,7 +63,7 @@ impl FenceOffset {
 
     /// Converts the application's selector to the store's. Returns `None` if it selects a fencing
     /// token that no holder can have.
-    pub fn remove_from(self, which: Which) -> Option<Which> {
+    pub(crate) fn remove_from(self, which: Which) -> Option<Which> {
         match which {
             Which::Fence(fence) if self != Self::ZERO => {
                 fence.checked_sub(self.0).filter(|stored| *stored > 0).map(Which::Fence)

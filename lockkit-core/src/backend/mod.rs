@@ -24,11 +24,10 @@ mod watermark;
 
 pub use self::admin::Admin;
 pub(crate) use self::admin::unsupported;
-pub(crate) use self::batch::while_dropping_guard;
 pub use self::batch::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewBatch,
-    RenewalBatcher, RenewalOps,
+    Batch, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewalBatcher, RenewalOps,
 };
+pub(crate) use self::batch::{BatchCounter, while_dropping_guard};
 pub use self::claim_pool::ClaimPool;
 pub use self::connection_slot::ConnectionSlot;
 pub(crate) use self::contender::cannot_resume;

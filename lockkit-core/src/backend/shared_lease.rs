@@ -75,8 +75,7 @@ impl SharedLease {
     }
 
     /// Like [`end`](Self::end), with another reason for the loss.
-    #[doc(hidden)]
-    pub fn end_with(&self, reason: LossReason) {
+    fn end_with(&self, reason: LossReason) {
         let members = {
             let mut state = self.0.lock();
             state.ended.get_or_insert_with(|| reason.clone());
@@ -94,6 +93,7 @@ impl SharedLease {
     }
 
     /// Returns the number of claims on this lease that are held or being released.
+    #[cfg(feature = "testing")]
     pub fn claims(&self) -> usize {
         self.0.lock().members.len()
     }

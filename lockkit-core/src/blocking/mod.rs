@@ -32,7 +32,7 @@ use std::time::Duration;
 use crate::api::DistributedLock;
 use crate::ext::all as all_of;
 use crate::ext::{self, LockExt, collect_bounded};
-use crate::types::{Cursor, Holder, Key, Member, Page, Request, Result, Server, Which};
+use crate::types::{Cursor, Holder, Key, Page, Request, Result, Which};
 
 pub use guard::{Guard, Guards};
 pub use observer::Observer;
@@ -74,15 +74,10 @@ pub fn all<'a, R: Into<Request>>(
 pub struct Lock(Arc<dyn DistributedLock>);
 
 impl Lock {
-    /// Wraps an async client. Performs no I/O.
+    /// Wraps an async client. Performs no I/O. Keep a clone of `lock` if you need its
+    /// [`core`](DistributedLock::core), for example to subscribe to events.
     pub fn new(lock: Arc<dyn DistributedLock>) -> Self {
         Self(lock)
-    }
-
-    /// Returns the underlying async client, whose [`core`](DistributedLock::core) provides the
-    /// capabilities.
-    pub fn as_async(&self) -> &Arc<dyn DistributedLock> {
-        &self.0
     }
 
     /// Acquires a lock, waiting up to the request's timeout (5 s by default).
@@ -157,8 +152,8 @@ impl Lock {
     }
 
     /// Watches the holder of `key`. See [`LockExt::observe`].
-    pub fn observe(&self, key: Key) -> Observer {
-        Observer::new(self.clone(), key)
+    pub fn observe(&self, key: impl AsRef<str>) -> Observer {
+        Observer::new(self.clone(), key.as_ref())
     }
 
     /// Checks that the store is reachable and accepts requests from this client.
@@ -173,8 +168,8 @@ impl Lock {
     ///
     /// # Errors
     /// Same as [`DistributedLock::inspect`].
-    pub fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let key = key.clone();
+    pub fn inspect(&self, key: impl AsRef<str>) -> Result<Option<Holder>> {
+        let key = Key::new(key)?;
         self.wait(move |lock| async move { lock.inspect(&key).await })?
     }
 
@@ -188,28 +183,12 @@ impl Lock {
         self.wait(move |lock| async move { lock.list(&prefix, from.as_ref()).await })?
     }
 
-    /// Returns diagnostics from each server. See [`DistributedLock::servers`].
-    ///
-    /// # Errors
-    /// Same as [`DistributedLock::servers`].
-    pub fn servers(&self) -> Result<Vec<Server>> {
-        self.wait(move |lock| async move { lock.servers().await })?
-    }
-
-    /// Returns the cluster membership. See [`DistributedLock::members`].
-    ///
-    /// # Errors
-    /// Same as [`DistributedLock::members`].
-    pub fn members(&self) -> Result<Vec<Member>> {
-        self.wait(move |lock| async move { lock.members().await })?
-    }
-
     /// Forcibly releases `key`. See [`DistributedLock::force_release`].
     ///
     /// # Errors
     /// Same as [`DistributedLock::force_release`].
-    pub fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let key = key.clone();
+    pub fn force_release(&self, key: impl AsRef<str>, which: Which) -> Result<bool> {
+        let key = Key::new(key)?;
         self.wait(move |lock| async move { lock.force_release(&key, which).await })?
     }
 

@@ -2,16 +2,15 @@
 
 use super::Lock;
 use crate::ext::observer::ObserverState;
-use crate::types::{Holder, Key, Result};
+use crate::types::{Holder, Result};
 
 /// An infinite iterator that blocks until the holder of a key changes. It yields the same values as
 /// [`Observer::next`](crate::Observer::next).
 ///
 /// ```no_run
 /// # use lockkit_core as lockkit;
-/// # use lockkit::Key;
 /// # fn watch(lock: lockkit::blocking::Lock) -> lockkit::Result<()> {
-/// for leader in lock.observe(Key::new("scheduler:lock:leader")?) {
+/// for leader in lock.observe("scheduler:lock:leader") {
 ///     match leader? {
 ///         Some(holder) => println!("{holder}"),
 ///         None => println!("no leader"),
@@ -28,7 +27,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub(super) fn new(lock: Lock, key: Key) -> Self {
+    pub(super) fn new(lock: Lock, key: &str) -> Self {
         Self { lock, state: ObserverState::new(key) }
     }
 }

@@ -99,9 +99,9 @@ impl Lock {
     ///
     /// # Errors
     /// Same as [`LockExt::last_success`].
-    pub fn last_success(&self, key: &Key) -> Result<Option<SystemTime>> {
-        let key = key.clone();
-        self.wait(move |lock| async move { lock.last_success(&key).await })?
+    pub fn last_success(&self, key: impl AsRef<str>) -> Result<Option<SystemTime>> {
+        let key = Key::new(key)?;
+        self.wait(move |lock| async move { lock.last_success(key).await })?
     }
 
     /// Lists the jobs whose keys start with `prefix`. See [`LockExt::jobs`].
@@ -117,9 +117,9 @@ impl Lock {
     ///
     /// # Errors
     /// Same as [`LockExt::forget_job`].
-    pub fn forget_job(&self, key: &Key) -> Result<bool> {
-        let key = key.clone();
-        self.wait(move |lock| async move { lock.forget_job(&key).await })?
+    pub fn forget_job(&self, key: impl AsRef<str>) -> Result<bool> {
+        let key = Key::new(key)?;
+        self.wait(move |lock| async move { lock.forget_job(key).await })?
     }
 
     /// Returns a cached value, which one caller among all processes fills if it is missing. See

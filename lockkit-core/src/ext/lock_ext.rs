@@ -346,8 +346,12 @@ pub trait LockExt: DistributedLock {
     ///
     /// # Cancel safety
     /// Cancel-safe.
-    fn last_success(&self, key: &Key) -> impl Future<Output = Result<Option<SystemTime>>> + Send {
-        record::last_success(self, key)
+    fn last_success(
+        &self,
+        key: impl AsRef<str>,
+    ) -> impl Future<Output = Result<Option<SystemTime>>> + Send {
+        let key = Key::new(key);
+        async move { record::last_success(self, &key?).await }
     }
 
     /// Lists the [jobs](Self::once_per) whose keys start with `prefix`, in the order of their keys.
@@ -396,8 +400,9 @@ pub trait LockExt: DistributedLock {
     ///
     /// # Cancel safety
     /// If cancelled after the first poll, part of the record may be deleted. It is safe to repeat.
-    fn forget_job(&self, key: &Key) -> impl Future<Output = Result<bool>> + Send {
-        record::forget(self, key)
+    fn forget_job(&self, key: impl AsRef<str>) -> impl Future<Output = Result<bool>> + Send {
+        let key = Key::new(key);
+        async move { record::forget(self, &key?).await }
     }
 
     /// Returns a cached value. If it is missing, one caller among all processes runs `fill`, while
@@ -608,23 +613,23 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Watches the holder of `key`, such as the current leader. Polls the store every `poll_max`
-    /// (500 ms by default).
+    /// (500 ms by default). If `key` is invalid, [`Observer::next`] fails.
     ///
     /// ```
     /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkit::{Key, LockExt, Memory, Request};
+    /// use lockkit::{LockExt, Memory, Request};
     ///
     /// let lock = Memory::new();
     /// let _leader = lock.acquire(Request::new("scheduler:lock:leader").label("node-3")).await?;
-    /// let mut leaders = lock.observe(Key::new("scheduler:lock:leader")?);
+    /// let mut leaders = lock.observe("scheduler:lock:leader");
     /// let leader = leaders.next().await?.and_then(|holder| holder.label);
     /// assert_eq!(leader.as_deref(), Some("node-3"));
     /// # Ok::<(), lockkit::Error>(())
     /// # }).unwrap();
     /// ```
-    fn observe(&self, key: Key) -> Observer<'_, Self> {
-        Observer::new(self, key)
+    fn observe(&self, key: impl AsRef<str>) -> Observer<'_, Self> {
+        Observer::new(self, key.as_ref())
     }
 
     /// Delivers this client's future events to `subscriber`, such as `Metrics` or `Traces`.

@@ -1,10 +1,8 @@
 //! Watches the holder of a key.
 
-use std::sync::Arc;
-
 use crate::api::DistributedLock;
 use crate::runtime::background;
-use crate::types::{BootInstant, Holder, Key, Result};
+use crate::types::{BootInstant, Error, Holder, Key, Result};
 
 /// Reports changes of a key's holder. Created by [`LockExt::observe`](crate::LockExt::observe).
 #[derive(Debug)]
@@ -14,7 +12,7 @@ pub struct Observer<'a, L: ?Sized> {
 }
 
 impl<'a, L: DistributedLock + ?Sized> Observer<'a, L> {
-    pub(crate) fn new(lock: &'a L, key: Key) -> Self {
+    pub(crate) fn new(lock: &'a L, key: &str) -> Self {
         Self { lock, state: ObserverState::new(key) }
     }
 
@@ -25,7 +23,7 @@ impl<'a, L: DistributedLock + ?Sized> Observer<'a, L> {
     ///
     /// # Errors
     /// Same as [`inspect`](DistributedLock::inspect). It is safe to retry immediately after
-    /// [`Error::Unavailable`](crate::Error::Unavailable), because the poll interval also applies to
+    /// [`Error::Unavailable`], because the poll interval also applies to
     /// failed requests.
     ///
     /// # Cancel safety
@@ -35,27 +33,19 @@ impl<'a, L: DistributedLock + ?Sized> Observer<'a, L> {
     }
 }
 
-impl dyn DistributedLock {
-    // This takes precedence over `LockExt::observe` for an `Arc<dyn DistributedLock>`, whose callers
-    // rely on getting an observer of the trait object and not of the `Arc`.
-    #[doc(hidden)]
-    pub fn observe(self: &Arc<Self>, key: Key) -> Observer<'_, Self> {
-        Observer::new(&**self, key)
-    }
-}
-
 /// The state of an async or blocking observer.
 #[derive(Debug, Clone)]
 pub(crate) struct ObserverState {
-    key: Key,
+    /// `None` if the text is not a valid key.
+    key: Option<Key>,
     last_reported: Option<Option<Holder>>,
     /// The earliest time of the next poll.
     next: BootInstant,
 }
 
 impl ObserverState {
-    pub(crate) fn new(key: Key) -> Self {
-        Self { key, last_reported: None, next: BootInstant::from_nanos(0) }
+    pub(crate) fn new(key: &str) -> Self {
+        Self { key: Key::new(key).ok(), last_reported: None, next: BootInstant::from_nanos(0) }
     }
 
     /// See [`Observer::next`].
@@ -69,7 +59,11 @@ impl ObserverState {
         loop {
             scheduler.sleep_until(self.next).await;
             self.next = scheduler.now() + lock.core().settings().poll.1;
-            let holder = lock.inspect(&self.key).await?;
+            let Some(key) = &self.key else {
+                return Err(Error::configuration("the observed key must be 1 to 512 bytes long"));
+            };
+
+            let holder = lock.inspect(key).await?;
             if self
                 .last_reported
                 .as_ref()

@@ -94,7 +94,7 @@ impl FenceCheck {
             )));
         };
 
-        let check = Self::from_token(guard.key().clone(), fence)?;
+        let check = Self::from_key(guard.key().clone(), fence)?;
         Ok(Self { notifier: Some(guard.overtaken_notifier()), ..check })
     }
 
@@ -111,8 +111,13 @@ impl FenceCheck {
     /// command of `lockkit run`. It must be the token of an exclusive lock.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if `fence` exceeds `i64::MAX`, which no fencing token does.
-    pub fn from_token(key: Key, fence: u64) -> Result<Self> {
+    /// [`Error::Configuration`] if `key` is invalid, or `fence` exceeds `i64::MAX`, which no fencing
+    /// token does.
+    pub fn from_token(key: impl AsRef<str>, fence: u64) -> Result<Self> {
+        Self::from_key(Key::new(key)?, fence)
+    }
+
+    fn from_key(key: Key, fence: u64) -> Result<Self> {
         let token = i64::try_from(fence).map_err(|_| {
             Error::configuration("invalid fencing token: it does not fit in 63 bits")
         })?;
@@ -124,7 +129,9 @@ impl FenceCheck {
     /// # Errors
     /// As [`from_token`](Self::from_token). Also [`Error::Configuration`] if one key has two different
     /// tokens.
-    pub fn from_tokens(tokens: impl IntoIterator<Item = (Key, u64)>) -> Result<Vec<Self>> {
+    pub fn from_tokens(
+        tokens: impl IntoIterator<Item = (impl AsRef<str>, u64)>,
+    ) -> Result<Vec<Self>> {
         let checks = tokens.into_iter().map(|(key, fence)| Self::from_token(key, fence));
         sorted(checks.collect::<Result<_>>()?)
     }

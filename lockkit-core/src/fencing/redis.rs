@@ -44,7 +44,7 @@ impl FenceCheck {
     ///
     /// ```
     /// # use lockkit_core as lockkit;
-    /// # let check = lockkit::fencing::FenceCheck::from_token(lockkit::Key::new("lock:7")?, 42)?;
+    /// # let check = lockkit::fencing::FenceCheck::from_token("lock:7", 42)?;
     /// let read = check.redis("GET", "stock:7", &[]);
     /// let write = check.redis("SET", "stock:7", &[b"9", b"EX", b"60"]);
     /// assert_eq!(write.keys[1], b"lockkit_fences:{stock:7}:lock:7");
@@ -73,11 +73,10 @@ impl FenceCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Key;
 
     #[test]
     fn golden() {
-        let check = FenceCheck::from_token(Key::new("lock {7}").unwrap(), 42).unwrap();
+        let check = FenceCheck::from_token("lock {7}", 42).unwrap();
         for (key, tag) in [("a:7", "a:7"), ("a:{7}:{8}", "7"), ("a{7", "a{7"), ("", "3560")] {
             let call = check.redis("SET", key, &[b"9"]);
             let record = format!("lockkit_fences:{{{tag}}}:lock%20%7B7%7D");

@@ -43,7 +43,7 @@ const CAPABILITIES: Capabilities = {
 };
 
 impl Memory {
-    #[doc(hidden)]
+    /// Describes the backend to the code that selects one by URL.
     pub const DESCRIPTOR: Descriptor = {
         let mut d = Descriptor::new(&["memory"], |url| Ok(Arc::new(Self::from_url(url)?)));
         d.variant_parameters = &["fair"];

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::{on_background_runtime, runs_tasks, until_handed_off};
+use super::per_runtime::runs_tasks;
+use super::{on_background_runtime, until_handed_off};
 
 /// A runtime that does not start a new task within this time is considered stalled.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(25);

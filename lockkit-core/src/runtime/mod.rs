@@ -21,7 +21,7 @@ pub use self::drivers::can_drive_connections;
 pub(crate) use self::in_flight::InFlight;
 pub(crate) use self::logging::CallerSpan;
 pub(crate) use self::pending::{PendingGuard, PendingWork};
-pub use self::per_runtime::{PerRuntime, runs_tasks};
+pub use self::per_runtime::PerRuntime;
 pub(crate) use self::scheduler::Scheduler;
 use self::sleep::sleep_until;
 pub(crate) use self::timers::{TimerHandler, TimerSlot};

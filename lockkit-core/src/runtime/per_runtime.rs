@@ -51,7 +51,7 @@ impl<T> Default for PerRuntime<T> {
 ///
 /// # Cancel safety
 /// Cancel-safe.
-pub async fn runs_tasks(runtime: &Handle, limit: Duration) -> bool {
+pub(super) async fn runs_tasks(runtime: &Handle, limit: Duration) -> bool {
     matches!(timeout(limit, runtime.spawn(async {})).await, Ok(Ok(())))
 }
 

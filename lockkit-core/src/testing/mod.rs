@@ -7,26 +7,41 @@ pub use faulty::{Fault, Faulty, LogEntry, Op, Outcome};
 use crate::api::Core;
 use crate::backend::Settings;
 pub use crate::memory::test_lock::TestLock;
-use crate::runtime::background;
-use crate::types::{BootInstant, Capabilities};
+use crate::runtime::{Scheduler, background};
+use crate::types::{BootInstant, Capabilities, Clock};
+
+/// # For tests
+impl Core {
+    /// Like [`Core::new`], but reads the time from `clock`.
+    pub fn with_clock(capabilities: Capabilities, settings: Settings, clock: Clock) -> Self {
+        Self::with_scheduler(capabilities, settings, Scheduler::Background(clock))
+    }
+
+    /// Returns how many acquires and releases a batch has confirmed.
+    pub fn batched_requests(&self) -> u64 {
+        self.0.batched.get()
+    }
+
+    /// Returns the number of claims that are being cleaned up in the background.
+    pub fn cleaning_up(&self) -> usize {
+        self.cleanups().count()
+    }
+}
 
 /// Returns the time on the clock of `core`, which is simulated for a [`TestLock`].
-#[doc(hidden)]
 pub fn now(core: &Core) -> BootInstant {
     core.scheduler().now()
 }
 
 /// Creates a core that shares the clock of `other`, which is simulated for a [`TestLock`].
-#[doc(hidden)]
 pub fn core_on_clock_of(other: &Core, capabilities: Capabilities, settings: Settings) -> Core {
     Core::with_scheduler(capabilities, settings, other.scheduler().clone())
 }
 
 /// Makes the client send every acquire, renewal and release that a batch can serve as a batch, even of
 /// one.
-#[doc(hidden)]
 pub fn batch_every_request(core: &Core) {
-    core.batch_counter().ignore_pending();
+    core.0.batched.ignore_pending();
 }
 
 /// Returns the number of tasks on the background runtime. Each waiter, in-flight renewal and

@@ -50,13 +50,10 @@ pub struct Capabilities {
     /// Whether clients on different machines can share the store.
     pub distributed: bool,
     /// Whether fencing tokens increase across all keys, not just for each key.
-    #[doc(hidden)]
     pub has_one_fence_counter: bool,
     /// Whether concurrent exclusive acquires and releases share requests.
-    #[doc(hidden)]
     pub forms_batches: bool,
     /// The SQL strategy, if it has fewer features than `table`.
-    #[doc(hidden)]
     pub limited_strategy: Option<&'static str>,
 }
 

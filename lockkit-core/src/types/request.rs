@@ -291,7 +291,6 @@ impl Request {
 
     /// Declares that the caller stops its work ahead of the deadline by itself. The deadline then omits
     /// the default margin, which would add to the caller's own.
-    #[doc(hidden)]
     pub fn stops_early(mut self) -> Self {
         self.stops_early = true;
         self
@@ -299,7 +298,6 @@ impl Request {
 
     /// Makes a job count as running elsewhere only once that run has renewed its lock. The call takes
     /// over if the lock expires instead, so it can take about a TTL.
-    #[doc(hidden)]
     pub fn await_sign_of_life(mut self) -> Self {
         self.awaits_sign_of_life = true;
         self

@@ -17,12 +17,8 @@ pub struct Server {
     pub clock: Option<ClockSample>,
     /// The server's operation counter, which covers at least the time since it started.
     pub work: Option<OperationCounter>,
-    /// Further details, as pairs of topic and description.
-    pub details: Vec<(&'static str, String)>,
-    /// Warnings, as pairs of topic and description.
-    pub warnings: Vec<(&'static str, String)>,
-    /// The typed form of some of the `facts` and `dangers`.
-    findings: Vec<Finding>,
+    /// The results of the checks of this server, which `lockkit doctor` shows.
+    pub findings: Vec<Finding>,
 }
 
 impl Server {
@@ -31,42 +27,29 @@ impl Server {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// Adds `finding`, and the entry of `facts` or `dangers` that describes it.
-    #[doc(hidden)]
+    /// Adds a `finding` about this server.
     pub fn add(&mut self, finding: Finding) {
-        self.add_general(finding.on(&self.name));
+        self.findings.push(finding.on(&self.name));
+    }
+
+    /// Adds a description that is no warning, under a `topic` such as `role`.
+    pub fn add_detail(&mut self, topic: &'static str, text: impl Into<String>) {
+        self.add(Finding::new(Check::Other, Status::Passed, text).topic(topic));
+    }
+
+    /// Returns the findings that are warnings.
+    pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.is_warning())
     }
 
     /// Records that another `host` of the deployment did not respond, so that no check covers it.
-    #[doc(hidden)]
     pub fn add_unchecked_host(&mut self, host: impl fmt::Display) {
         let cause =
             format!("{host} could not be checked: it did not respond, or refused this client");
         let finding = Finding::new(Check::Settings, Status::NotChecked, cause);
         let finding =
             finding.remedy("run `lockkit doctor` on that host alone for the cause, or remove it");
-        self.add_general(finding.topic("server").level(Level::Danger));
-    }
-
-    /// Like [`add`](Self::add), for a finding that is not about this server in particular.
-    #[doc(hidden)]
-    pub fn add_general(&mut self, finding: Finding) {
-        let entries = if finding.is_warning() { &mut self.warnings } else { &mut self.details };
-        entries.push((finding.topic, finding.text()));
-        self.findings.push(finding);
-    }
-
-    /// Returns a finding for each entry of `facts` and `dangers`.
-    #[doc(hidden)]
-    pub fn findings(&self) -> Vec<Finding> {
-        let facts = self.details.iter().map(|entry| (Status::Passed, entry));
-        let dangers = self.warnings.iter().map(|entry| (Status::Failed, entry));
-        let findings = facts.chain(dangers).map(|(status, (topic, text))| {
-            let added = self.findings.iter().find(|f| f.topic == *topic && f.text() == *text);
-            let untyped = || Finding::new(Check::Other, status, text).topic(topic).on(&self.name);
-            added.cloned().unwrap_or_else(untyped)
-        });
-        findings.collect()
+        self.findings.push(finding.topic("server").level(Level::Danger));
     }
 }
 

@@ -35,6 +35,7 @@ mod retries;
 mod sessions;
 mod stalls;
 mod suspend;
+mod text_keys;
 mod traffic;
 mod unusual_backend;
 mod wakers;

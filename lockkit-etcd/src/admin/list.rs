@@ -81,10 +81,10 @@ impl Shared {
     /// reads unless they are sorted by value. Reading the values instead could exceed the message
     /// size limit, because the range may contain unrelated keys.
     async fn with_leases<'a>(&self, page: &'a [KeyValue]) -> Result<Cow<'a, [KeyValue]>> {
-        let has_leases = page.iter().any(|kv| kv.lease() != 0);
-        let Some((first, last)) = page.first().zip(page.last()).filter(|_| !has_leases) else {
-            return Ok(Cow::Borrowed(page));
-        };
+        let Some((first, last)) = page.first().zip(page.last()) else { return Ok(page.into()) };
+        if page.iter().any(|kv| kv.lease() != 0) {
+            return Ok(page.into());
+        }
 
         let options = GetOptions::new()
             .with_range([last.key(), &[0]].concat())

@@ -112,11 +112,11 @@ fn describe_server(host: &HostStatus, findings: Vec<Finding>) -> Server {
         server.work =
             Some(OperationCounter { done: details.raft_applied_index(), what: "log entries" });
         let mebibytes = details.db_size() / (1024 * 1024);
-        server.details.push(("disk", format!("the database size is {mebibytes} MiB")));
+        server.add_detail("disk", format!("the database size is {mebibytes} MiB"));
     }
     if host.is_proxy {
         let fact = "is a gRPC proxy; the other details describe one of the members behind it";
-        server.details.push(("proxy", fact.to_owned()));
+        server.add_detail("proxy", fact);
     }
     for finding in findings {
         server.add(finding);

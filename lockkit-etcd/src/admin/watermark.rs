@@ -106,7 +106,7 @@ impl Shared {
             encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
         });
         let names = decoded.filter(|name| name.starts_with(name_prefix)).flat_map(Key::new);
-        let last = page.kvs().last().filter(|_| page.more());
+        let last = if page.more() { page.kvs().last() } else { None };
         Ok(Page::new(names.collect(), last.map(|kv| Cursor::new([kv.key(), &[0]].concat()))))
     }
 }

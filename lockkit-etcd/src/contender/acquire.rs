@@ -239,9 +239,9 @@ impl EtcdContender {
     /// current watch, and must predate the read of that revision.
     fn wake_for(&mut self, target: WatchTarget, revision: i64, subscription: Option<Wake>) -> Wake {
         let same_target = self.watch.as_ref().is_some_and(|watch| watch.is_for(&target));
-        let wake = match subscription.filter(|_| same_target) {
-            Some(wake) => wake,
-            None => self.start_watch(target, revision + 1),
+        let wake = match subscription {
+            Some(wake) if same_target => wake,
+            _ => self.start_watch(target, revision + 1),
         };
         wake.reliable_if(self.watch.as_ref().is_some_and(WatchHandle::is_live))
     }

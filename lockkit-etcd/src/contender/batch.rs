@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use etcd_client::TxnOp;
-use lockkit_core::support::{BatchKind, Batched, Pending};
+use lockkit_core::support::{BatchKind, Batched, Batcher, Pending};
 use lockkit_core::{Deadline, Mode, Result};
 
 use super::txn::{CreateOptions, Position, QueueView, StoredKey};
@@ -16,7 +16,7 @@ impl EtcdContender {
     pub(super) fn begin_batchable(&self) -> Option<Pending<ExclusiveBatch>> {
         let is_plain =
             self.claim.mode == Mode::Exclusive && self.hand_off.is_none() && !self.in_doubt;
-        self.shared.batcher.as_ref().filter(|_| is_plain).map(|batcher| Arc::clone(batcher).begin())
+        if is_plain { self.shared.batcher.clone().map(Batcher::begin) } else { None }
     }
 
     /// Creates the key if the lock is free. Returns `None` if the attempt must be sent individually.

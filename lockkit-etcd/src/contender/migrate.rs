@@ -50,7 +50,8 @@ impl EtcdContender {
             }
             // Do not use the old lease while the outcome of an earlier move is unknown: that move
             // could detach the key from the lease on which the holder's deadline is based.
-            let only = self.lease(stored.lease).filter(|_| self.lease_refs.len() == 1).cloned();
+            let only =
+                if self.lease_refs.len() == 1 { self.lease(stored.lease).cloned() } else { None };
             let fallback = || only.clone().filter(|lease| lease.is_extendable());
             let latency = self.shared.endpoints.expected_latency();
             let old = fallback();

@@ -195,9 +195,11 @@ impl EtcdContender {
 
     /// The claim's key and the TTL of its lease, unless the key has to move or may have moved.
     fn batchable_key(&self) -> Option<(HeldKey, Duration)> {
-        let may_have_moved =
-            self.lease_refs.len() != 1 || self.hand_off == Some(HandOff::Lingering);
-        let stored = self.stored.filter(|_| !may_have_moved)?;
+        if self.lease_refs.len() != 1 || self.hand_off == Some(HandOff::Lingering) {
+            return None;
+        }
+
+        let stored = self.stored?;
         let lease = Arc::clone(self.lease(stored.lease).filter(|lease| !lease.is_retired())?);
         let key = self.txns.own_key.clone();
         let ttl = lease.ttl();

@@ -101,7 +101,8 @@ impl Deployment {
         let refusal = self.report(&statuses);
         let mut verdict = self.verdict.lock();
         // A minority of the hosts cannot show that the cause of a refusal is gone.
-        let earlier = verdict.refusal.take().filter(|_| statuses.len() <= self.hosts() / 2);
+        let earlier =
+            if statuses.len() <= self.hosts() / 2 { verdict.refusal.take() } else { None };
         *verdict = Verdict {
             checked_at: Some(BootInstant::now()),
             responses: statuses.len(),

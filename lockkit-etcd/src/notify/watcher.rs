@@ -184,7 +184,9 @@ impl Watcher {
         }
         let watch = ids.watches.get(&stream_id).and_then(|id| self.watches.get_mut(id));
         let Some(watch) = watch else { return true };
-        if let Some(header) = response.header().filter(|_| response.created()) {
+        if response.created()
+            && let Some(header) = response.header()
+        {
             watch.on_started(header.revision());
         }
         for event in response.events() {

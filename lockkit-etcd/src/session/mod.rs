@@ -52,7 +52,7 @@ impl Leases {
         let quorum = Arc::default();
         let renewer =
             BatchRenewer { endpoints: Arc::clone(&endpoints), quorum: Arc::clone(&quorum) };
-        let renewals = endpoints.core.batch_counter().renewal_batcher(renewer);
+        let renewals = endpoints.core.renewal_batcher(renewer);
         Self { endpoints, quorum, renewals, groups: Mutex::default() }
     }
 

@@ -56,7 +56,7 @@ async fn separate_clusters_are_refused_until_they_are_one() {
     assert!(error.to_string().contains(&second.address().to_string()), "{error}");
     assert!(is_refusal(lock.try_acquire("k").await.as_ref().err()));
     let servers = lock.servers().await.unwrap();
-    assert!(servers[0].warnings.iter().any(|(_, text)| text.contains(SEPARATE)), "{servers:?}");
+    assert!(servers[0].warnings().any(|each| each.text().contains(SEPARATE)), "{servers:?}");
 
     // Either cluster may have responded first, so the client may have to follow the other.
     redirect(&second, &one);

@@ -70,7 +70,7 @@ async fn a_learner_is_passed_over() {
     let lock = open();
     assert_renewed(&must_acquire(&lock, "k").await).await;
     let status = lock.servers().await.unwrap().remove(0);
-    assert!(status.warnings.iter().any(|(topic, _)| *topic == "role"), "{status:?}");
+    assert!(status.warnings().any(|each| each.topic == "role"), "{status:?}");
 }
 
 #[test]

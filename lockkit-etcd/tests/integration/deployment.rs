@@ -17,8 +17,10 @@ async fn a_version_that_revokes_live_leases_only_warns() {
     let version: Vec<u32> = version.collect();
     let is_affected = matches!(version[..], [3, 4, ..=30] | [3, 5, ..=12]);
     assert_eq!(has_warning(&lock, OLD_VERSION), is_affected, "{version:?}: {warnings:?}");
-    let named = |(_, text): &(_, String)| format!("{text} [lease-revocation]").into();
-    let dangers: Vec<_> = status.warnings.iter().map(named).collect();
+    let dangers: Vec<_> = status
+        .warnings()
+        .map(|each| format!("{} [lease-revocation]", each.text()).into())
+        .collect();
     assert_eq!(warnings, dangers);
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn describe(shared: &Shared, deadline: Deadline) -> Result<Serv
     }
     if is_complete {
         let text = format!("the user has all required verbs on Leases in `{namespace}`");
-        server.details.push(("permissions", text));
+        server.add_detail("permissions", text);
     }
     Ok(server)
 }

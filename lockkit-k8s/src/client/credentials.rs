@@ -62,7 +62,10 @@ impl Credentials {
         }
         let has_login =
             user.auth_provider.is_some() || user.username.is_some() && user.password.is_some();
-        if let Some(exec) = user.exec.take().filter(|_| !has_login && user.token.is_none()) {
+        if let Some(exec) = user.exec.take()
+            && !has_login
+            && user.token.is_none()
+        {
             let issued = plugin::run(&exec)?;
             let token = issued.token;
             let token =
@@ -73,8 +76,10 @@ impl Credentials {
                     BootInstant::now() + (lifetime - TOKEN_FILE_INTERVAL.min(lifetime / 2));
             }
         }
-        let token = user.token.take().filter(|_| !has_login);
-        let token = token.map(|token| bearer(token.expose_secret())).transpose()?;
+        let token = match user.token.take() {
+            Some(token) if !has_login => Some(bearer(token.expose_secret())?),
+            _ => None,
+        };
         let mut digest = DefaultHasher::new();
         (&user.username, user.password.as_ref().map(ExposeSecret::expose_secret)).hash(&mut digest);
         let auth = load_auth(&config)?;

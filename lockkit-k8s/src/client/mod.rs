@@ -314,7 +314,9 @@ impl Client {
             }
             reply => reply,
         };
-        if let Some((connector, pool)) = pool.filter(|_| !self.is_closed.load(Ordering::SeqCst)) {
+        if let Some((connector, pool)) = pool
+            && !self.is_closed.load(Ordering::SeqCst)
+        {
             connector.adopt(pool);
         }
         Ok(reply)

@@ -115,8 +115,12 @@ impl Record {
     /// client-go keeps annotations when it takes over, so the annotation must name the holder.
     pub(crate) fn claim(&self) -> Option<StoredClaim> {
         let claim: Value = serde_json::from_str(self.annotation(CLAIM_ANNOTATION)?).ok()?;
+        if claim["holder"] != self.identity() {
+            return None;
+        }
+
         Some(StoredClaim {
-            token: self.token().filter(|_| claim["holder"] == self.identity())?,
+            token: self.token()?,
             ttl: Duration::from_millis(claim["ttlMs"].as_u64()?),
             fence: claim["fence"].as_u64(),
             label: claim["label"].as_str().map(str::to_owned),

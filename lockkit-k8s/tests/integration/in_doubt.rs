@@ -66,7 +66,10 @@ impl Tap {
         let response = tokio::task::spawn_blocking(move || match fault {
             None => Some(send()),
             Some(Fault::Delay) => None,
-            Some(Fault::LoseResponse) => Some(send()).filter(|_| false),
+            Some(Fault::LoseResponse) => {
+                send();
+                None
+            }
             Some(Fault::Repeat) => [send(), send()].into_iter().last(),
         });
         let response = response.await?.ok_or(io::ErrorKind::TimedOut)?;

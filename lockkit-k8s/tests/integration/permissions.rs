@@ -23,10 +23,11 @@ async fn client_without(user: &KubeUser<'_>, missing: &str) -> K8sLock {
     let verbs: Vec<_> = verbs.iter().map(String::as_str).filter(|verb| *verb != missing).collect();
     user.set_verbs(&verbs).unwrap();
     let lock = client(user, "");
-    let warnings = lock.servers().await.unwrap().remove(0).warnings;
+    let server = lock.servers().await.unwrap().remove(0);
+    let warnings: Vec<_> = server.warnings().collect();
     assert_eq!(warnings.len(), usize::from(!missing.is_empty()), "{warnings:?}");
     assert!(
-        warnings.iter().all(|(_, text)| text.contains(&format!("`{missing}`"))),
+        warnings.iter().all(|each| each.text().contains(&format!("`{missing}`"))),
         "{warnings:?}"
     );
     lock

@@ -57,7 +57,7 @@ fn describe(name: &str, info: &Info) -> Server {
     server.version = info.version();
     let done = field("total_commands_processed").and_then(|done| done.parse().ok());
     server.work = done.map(|done| OperationCounter { done, what: "commands" });
-    let mut fact = |topic, text: &str| server.details.push((topic, text.to_owned()));
+    let mut fact = |topic, text: &str| server.add_detail(topic, text);
     match field("role") {
         Some("master") => {
             let replicas = field("connected_slaves").unwrap_or("0");
@@ -111,7 +111,7 @@ mod tests {
         let server = describe("s", &Info::parse(reply));
         assert_eq!(server.version.as_deref(), Some("7.0.15"));
         assert_eq!(server.work, Some(OperationCounter { done: 12, what: "commands" }));
-        let topic: Vec<_> = server.details.iter().map(|(topic, _)| *topic).collect();
+        let topic: Vec<_> = server.findings.iter().map(|finding| finding.topic).collect();
         assert_eq!(topic, ["role", "memory"]);
     }
 }

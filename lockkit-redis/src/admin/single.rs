@@ -132,7 +132,7 @@ impl AdminOps for SinglePrimaryBackend {
         failed.iter().for_each(|(host, _)| first.add_unchecked_host(host));
         clocks.extend(self.replica_clocks(primary, deadline).await);
         if let Some(finding) = self.core.compare_clocks(&clocks) {
-            first.add_general(finding);
+            first.findings.push(finding);
         }
 
         if let Some((host, finding)) = self.client.check_hosts().await {

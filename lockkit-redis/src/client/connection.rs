@@ -289,10 +289,10 @@ async fn send_pipeline(
     connection: &mut MultiplexedConnection,
     pipeline: &Pipeline,
 ) -> RedisResult<Vec<Value>> {
-    let only = pipeline.cmd_iter().next().filter(|_| pipeline.len() == 1);
-    match only {
-        Some(command) => Ok(vec![connection.send_packed_command(command).await?]),
-        None => connection.send_packed_commands(pipeline, 0, pipeline.len()).await,
+    let first = pipeline.cmd_iter().next();
+    match first {
+        Some(only) if pipeline.len() == 1 => Ok(vec![connection.send_packed_command(only).await?]),
+        _ => connection.send_packed_commands(pipeline, 0, pipeline.len()).await,
     }
 }
 

@@ -110,7 +110,7 @@ impl Client {
         let request = recording.as_ref().unwrap_or(request);
         // A quarter of `op_timeout` is reserved for a rollback.
         let limit = deadline.op_timeout() - deadline.short_delay();
-        let wait = self.wait.filter(|_| request.needs_replicas());
+        let wait = if request.needs_replicas() { self.wait } else { None };
         let wait = wait.map(|wait| Wait { timeout: wait.timeout.min(limit), ..wait });
         let is_gated = request.is_attempt();
         let call = Call { slot, role, request, wait, read_only: false, is_gated, deadline };
@@ -142,7 +142,7 @@ impl Client {
         deadline: Deadline,
     ) -> Result<(), BackendError> {
         // One brief `WAIT` shows whether the user may run it.
-        let wait = self.wait.filter(|_| matches!(request, Request::Set { .. }));
+        let wait = if matches!(request, Request::Set { .. }) { self.wait } else { None };
         let wait = wait.map(|wait| Wait { timeout: Duration::from_millis(1), ..wait });
         let role = ConnectionRole::Background;
         let call = Call { slot, role, request, wait, read_only: false, is_gated: false, deadline };

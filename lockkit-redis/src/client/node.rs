@@ -131,9 +131,9 @@ impl Node {
         if !request.is_attempt() && !connection.is_open() {
             connection = Box::pin(self.open_or_borrow(connection, deadline.short_delay())).await;
         }
-        let role_query = checks_role.then(|| self.role_check.query()).flatten();
-        let shared_wait = encoding.wait.filter(|_| is_renewal);
-        let wait = encoding.wait.filter(|_| !is_renewal);
+        let role_query = if checks_role { self.role_check.query() } else { None };
+        let shared_wait = if is_renewal { encoding.wait } else { None };
+        let wait = if is_renewal { None } else { encoding.wait };
         let mut commands = request.commands(Encoding { wait, ..*encoding });
         if let Some(query) = role_query {
             commands.add_command(command(&[query.command]));

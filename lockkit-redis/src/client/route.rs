@@ -146,9 +146,14 @@ impl Client {
                 return Err(BackendError::configuration(text).in_doubt_if(sent_twice));
             }
             let redirect = Box::pin(self.topology.handle_rejection(slot, &node, rejection)).await;
-            let Some(redirect) = redirect.filter(|_| redirects < MAX_REDIRECTS) else {
-                let source = script.map_or("", |script| script.text);
-                return Err(script_error(node.address(), rejection, source).in_doubt_if(sent_twice));
+            let redirect = match redirect {
+                Some(redirect) if redirects < MAX_REDIRECTS => redirect,
+                _ => {
+                    let source = script.map_or("", |script| script.text);
+                    return Err(
+                        script_error(node.address(), rejection, source).in_doubt_if(sent_twice)
+                    );
+                }
             };
             redirects += 1;
             node = redirect.node;

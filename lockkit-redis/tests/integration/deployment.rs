@@ -11,10 +11,13 @@ async fn warnings(url: &str) -> String {
     let lock = client_at(&format!("{url}?op_timeout=9s&ttl=60s"));
     lock.ping().await.unwrap();
     let servers = lock.servers().await.unwrap();
-    let reported: Vec<_> = servers.iter().flat_map(|server| &server.warnings).collect();
+    let reported: Vec<_> = servers.iter().flat_map(lockkit_core::Server::warnings).collect();
     let warnings = lock.core().warnings();
     for warning in &warnings {
-        assert!(reported.iter().any(|(_, text)| warning.contains(text)), "{warning}: {reported:?}");
+        assert!(
+            reported.iter().any(|each| warning.contains(&each.text())),
+            "{warning}: {reported:?}"
+        );
     }
     warnings.join("\n")
 }

@@ -148,7 +148,7 @@ async fn read_server(
     };
     if client.connector.is_pooled() {
         let text = "a connection pooler is between this client and the server";
-        server.details.push(("pooler", text.to_owned()));
+        server.add_detail("pooler", text);
     }
     let mut conn = client.pool.acquire(deadline).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);

@@ -32,7 +32,7 @@ pub(crate) async fn describe_all(connector: &Arc<Connector>, mut current: Server
         current.add(finding);
     }
     let general = [connector.core.compare_clocks(&clocks), unknown_standby(&hosts)];
-    general.into_iter().flatten().for_each(|finding| current.add_general(finding));
+    current.findings.extend(general.into_iter().flatten());
     [vec![current], others].concat()
 }
 
@@ -40,7 +40,7 @@ fn describe(name: &str, properties: &ServerProperties, report: &Report) -> Serve
     let mut server = Server::new(name);
     server.clock = properties.clock;
     let role = if properties.is_primary { "accepts writes" } else { "is read-only" };
-    server.details.push(("role", role.to_owned()));
+    server.add_detail("role", role);
     for finding in &report.findings {
         // Only a primary's settings decide whether a grant is replicated.
         let is_about_role = matches!(finding.check, Check::Replication | Check::Replica);

@@ -79,7 +79,7 @@ fn parse_status(address: &str, response: &str) -> Server {
         .and_then(|received| received.parse().ok())
         .map(|done| OperationCounter { done, what: "requests" });
     if let Some(mode) = field("Mode:") {
-        server.details.push(("role", mode.escape_debug().to_string()));
+        server.add_detail("role", mode.escape_debug().to_string());
     }
     if response.contains("not currently serving") {
         let text = "is not serving requests: it has no leader or is still starting";
@@ -103,8 +103,9 @@ mod tests {
         let server = parse_status("a:1", response);
         assert_eq!(server.version.as_deref(), Some("3.8.0"));
         assert_eq!(server.work, Some(OperationCounter { done: 17, what: "requests" }));
-        assert_eq!(server.details, [("role", "follower".to_owned())]);
-        assert_eq!(server.warnings, []);
+        let found: Vec<_> = server.findings.iter().map(|each| (each.topic, &*each.cause)).collect();
+        assert_eq!(found, [("role", "follower")]);
+        assert_eq!(server.warnings().count(), 0);
     }
 
     #[test]
@@ -128,7 +129,7 @@ mod tests {
         let forbidden = "srvr is not executed because it is not in the whitelist.\n";
         assert_eq!(parse_status("a:1", forbidden), Server::new("a:1"));
         let down = "This ZooKeeper instance is not currently serving requests\n";
-        assert_eq!(parse_status("a:1", down).warnings.len(), 1);
-        assert_eq!(parse_status("a:1", "Mode: read-only\n").warnings.len(), 1);
+        assert_eq!(parse_status("a:1", down).warnings().count(), 1);
+        assert_eq!(parse_status("a:1", "Mode: read-only\n").warnings().count(), 1);
     }
 }

@@ -180,7 +180,7 @@ impl Connector {
         Ok(Opened {
             zk: connected.map_err(|error| connect_failed(servers, self.uses_tls(), error))?,
             driver,
-            digest: credentials.filter(|_| !uses_sasl),
+            digest: if uses_sasl { None } else { credentials },
             is_resumable: uses_sasl && self.has_rotating_credentials(),
         })
     }

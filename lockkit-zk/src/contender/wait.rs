@@ -118,9 +118,10 @@ impl ZkContender {
         };
         // Subscribe before reading, so that a concurrent notification is not lost.
         let wake = watch.subscribe();
-        let Some(watched) = watch.node.as_ref().filter(|_| !watch.has_fired()) else {
+        let Some(watched) = &watch.node else { return Ok(None) };
+        if watch.has_fired() {
             return Ok(None);
-        };
+        }
         // If the watch quota was exhausted but now has room, list the queue again to set a watch.
         if !watch.is_set() && session.reserve_watch(watched).is_some() {
             return Ok(None);

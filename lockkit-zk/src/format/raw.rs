@@ -37,7 +37,7 @@ impl<'a> RawNames<'a> {
 
     /// The tail of a name, or the start of a tail for the start of a name.
     pub(crate) fn tail(self, name: &str) -> &str {
-        name.strip_prefix('/').filter(|_| self.path_prefix.ends_with('/')).unwrap_or(name)
+        if self.path_prefix.ends_with('/') { name.strip_prefix('/').unwrap_or(name) } else { name }
     }
 
     /// The name with this tail, spelled like `start`, the start of a name. If that is empty, only a

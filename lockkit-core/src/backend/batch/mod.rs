@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use self::queue::{Member, Queue};
-pub use self::renewal::{RenewBatch, RenewalBatcher, RenewalOps};
+pub use self::renewal::{RenewalBatcher, RenewalOps};
 use super::{BackendError, Deadline};
 use crate::runtime::until_handed_off;
 use crate::types::Key;
@@ -103,7 +103,7 @@ pub trait Batch: Send + Sync + Sized + 'static {
 
 /// Counts the acquires and releases that were confirmed in a batch of several.
 #[derive(Debug, Clone, Default)]
-pub struct BatchCounter(Arc<Counts>);
+pub(crate) struct BatchCounter(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -113,6 +113,7 @@ struct Counts {
 }
 
 impl BatchCounter {
+    #[cfg(feature = "testing")]
     pub(crate) fn get(&self) -> u64 {
         self.0.confirmed.load(Ordering::Relaxed)
     }
@@ -127,7 +128,12 @@ impl BatchCounter {
     }
 }
 
-/// Forms the batches of one store.
+/// Forms the batches of one store. [`Core::batcher`](crate::Core::batcher) creates it.
+///
+/// Call [`begin`](Self::begin) for each request that a batch could serve. If the result
+/// [should batch](Pending::should_batch), [submit](Pending::submit) the request to it. Otherwise, or if
+/// the batch leaves it [unsettled](Batched::Unsettled), send it individually with the same claim token.
+/// A batch never decides that a claim is lost.
 pub struct Batcher<S: Batch> {
     store: S,
     /// The requests that could be batched, including those that are sent individually.
@@ -144,8 +150,7 @@ enum Message<S: Batch> {
 }
 
 impl<S: Batch> Batcher<S> {
-    /// Creates a batcher. It starts no task.
-    pub fn new(store: S, counter: BatchCounter) -> Arc<Self> {
+    pub(crate) fn new(store: S, counter: BatchCounter) -> Arc<Self> {
         Arc::new(Self { store, pending: AtomicUsize::new(0), queue: Mutex::default(), counter })
     }
 

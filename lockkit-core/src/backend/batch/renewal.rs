@@ -4,15 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::{Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher};
 use crate::backend::{BackendError, Deadline, Lease, Outcome, Renewal};
-use crate::machine::admission::Priority;
-use crate::machine::timing::TICK;
 use crate::types::{Error, Result};
-
-const DEFAULT_MAX_CLAIMS: usize = 256;
 
 /// A store that can renew several claims with one request. See [`RenewalBatcher`].
 pub trait RenewalOps: Send + Sync + 'static {
@@ -20,7 +14,7 @@ pub trait RenewalOps: Send + Sync + 'static {
     type Item: Send + 'static;
 
     /// The maximum number of claims in one request.
-    const MAX_CLAIMS: usize = DEFAULT_MAX_CLAIMS;
+    const MAX_CLAIMS: usize = 256;
 
     /// Extends the leases of `items` to `ttl`, under the same contract as
     /// [`ClaimOps::renew`](crate::ClaimOps::renew), and returns one entry per item, in order.
@@ -42,39 +36,6 @@ pub trait RenewalOps: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Option<Lease>>>> + Send;
 }
 
-/// A form of [`RenewalOps`] that takes a timeout. Prefer `RenewalOps`, whose contract applies.
-#[async_trait]
-pub trait RenewBatch: Send + Sync + 'static {
-    /// See [`RenewalOps::Item`].
-    type Item: Send + 'static;
-
-    /// See [`RenewalOps::MAX_CLAIMS`].
-    const MAX_LEN: usize = DEFAULT_MAX_CLAIMS;
-
-    /// See [`RenewalOps::renew_all`].
-    async fn renew_batch(
-        &self,
-        items: &[Self::Item],
-        ttl: Duration,
-        timeout: Duration,
-    ) -> Result<Vec<Option<Lease>>>;
-}
-
-impl<S: RenewBatch> RenewalOps for S {
-    type Item = S::Item;
-
-    const MAX_CLAIMS: usize = S::MAX_LEN;
-
-    fn renew_all<'a>(
-        &'a self,
-        items: &'a [S::Item],
-        ttl: Duration,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<Vec<Option<Lease>>>> + Send {
-        self.renew_batch(items, ttl, deadline.timeout().max(TICK))
-    }
-}
-
 /// Combines concurrent renewals that have the same TTL into calls to [`RenewalOps`].
 ///
 /// A backend keeps one per client and calls [`renew_by`](Self::renew_by) from
@@ -85,7 +46,11 @@ pub struct RenewalBatcher<S: RenewalOps>(Arc<Batcher<Renewals<S>>>);
 impl<S: RenewalOps> RenewalBatcher<S> {
     /// Creates a batcher. It starts no task until a renewal is due.
     pub fn new(store: S) -> Self {
-        BatchCounter::default().renewal_batcher(store)
+        Self::with_counter(store, BatchCounter::default())
+    }
+
+    pub(crate) fn with_counter(ops: S, counter: BatchCounter) -> Self {
+        Self(Batcher::new(Renewals { ops, counter: counter.clone() }, counter))
     }
 
     /// Renews `item` as part of a batch. If no other renewal is due, or the batch does not confirm
@@ -114,27 +79,6 @@ impl<S: RenewalOps> RenewalBatcher<S> {
                 deadline.timeout()
             ))),
         }
-    }
-
-    /// Like [`renew_by`](Self::renew_by), which describes the errors and cancel safety. It passes the
-    /// rest of `timeout` to `individually`.
-    pub async fn renew<F: Future<Output = Result<Renewal>>>(
-        &self,
-        item: S::Item,
-        ttl: Duration,
-        timeout: Duration,
-        individually: impl FnOnce(Duration) -> F,
-    ) -> Result<Renewal> {
-        let deadline = Deadline::new(timeout, timeout).with_priority(Priority::Renewal);
-        self.renew_by(item, ttl, deadline, || individually(deadline.remaining().max(TICK))).await
-    }
-}
-
-impl BatchCounter {
-    /// Like [`RenewalBatcher::new`], but a test can force a lone renewal of this counter's client into
-    /// a batch.
-    pub fn renewal_batcher<S: RenewalOps>(self, store: S) -> RenewalBatcher<S> {
-        RenewalBatcher(Batcher::new(Renewals { ops: store, counter: self.clone() }, self))
     }
 }
 
@@ -203,16 +147,15 @@ mod tests {
         respond: Respond,
     }
 
-    #[async_trait]
-    impl RenewBatch for Store {
+    impl RenewalOps for Store {
         type Item = u64;
-        const MAX_LEN: usize = 4;
+        const MAX_CLAIMS: usize = 4;
 
-        async fn renew_batch(
+        async fn renew_all(
             &self,
             items: &[u64],
             ttl: Duration,
-            _: Duration,
+            _: Deadline,
         ) -> Result<Vec<Option<Lease>>> {
             self.batches.lock().push(items.len());
             (self.respond)(items, ttl)
@@ -232,7 +175,8 @@ mod tests {
         for (n, ttl) in (0..).zip(ttls.iter().copied()) {
             let batcher = Arc::clone(&batcher);
             tasks.spawn(async move {
-                match batcher.renew(n, ttl, TTL / 6, |_| async { Ok(Renewal::Gone) }).await {
+                let deadline = Deadline::new(TTL / 6, TTL / 6);
+                match batcher.renew_by(n, ttl, deadline, || async { Ok(Renewal::Gone) }).await {
                     Ok(Renewal::Extended(lease)) => {
                         assert_eq!(lease.ttl, ttl);
                         (n, 'b')

@@ -3,7 +3,6 @@
 use super::Address;
 
 /// Whether a client can tell its server from an impostor.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protection {
     /// No TLS.
@@ -26,7 +25,6 @@ impl Protection {
 }
 
 /// The TCP connections that a URL configures.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Connections {
     /// The addresses that the client dials.

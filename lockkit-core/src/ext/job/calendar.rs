@@ -120,7 +120,6 @@ impl JobRun {
     ///
     /// # Cancel safety
     /// Cancel-safe.
-    #[doc(hidden)]
     pub async fn begin_occurrence<L: DistributedLock + ?Sized>(
         lock: &L,
         mut request: Request,

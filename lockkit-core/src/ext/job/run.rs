@@ -52,7 +52,6 @@ impl JobRun {
     ///
     /// # Cancel safety
     /// If cancelled, the attempt may be listed as crashed.
-    #[doc(hidden)]
     pub async fn record_failure<L>(&self, lock: &L, exit_code: Option<u8>)
     where
         L: DistributedLock + ?Sized,

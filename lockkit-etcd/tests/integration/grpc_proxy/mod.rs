@@ -119,7 +119,6 @@ async fn reads_see_writes_that_bypass_the_proxy() {
 async fn diagnostics_identify_the_proxy() {
     let server = Etcd::start().unwrap();
     let proxy = GrpcProxy::start(&server);
-    let count = |notes: &[(&str, String)]| notes.iter().filter(|note| note.0 == "proxy").count();
     let lock = proxied_client(&proxy, "").await;
     assert!(lock.members().await.unwrap().is_empty(), "the proxy is not a member");
     for (lock, expected) in [
@@ -128,7 +127,9 @@ async fn diagnostics_identify_the_proxy() {
         (client(&[server.address()], "ttl=3s&op_timeout=1s"), (0, 0)),
     ] {
         let status = lock.servers().await.unwrap().remove(0);
-        assert_eq!((count(&status.details), count(&status.warnings)), expected, "{status:?}");
+        let about_proxy = status.findings.iter().filter(|each| each.topic == "proxy");
+        let (warnings, details): (Vec<_>, Vec<_>) = about_proxy.partition(|each| each.is_warning());
+        assert_eq!((details.len(), warnings.len()), expected, "{status:?}");
     }
 }
 

@@ -101,7 +101,7 @@ impl Sentinels {
         state.last_used = Instant::now();
         let up_to_date =
             state.watcher.is_running() && state.suspicions == state.resolved_suspicions;
-        state.primary.as_ref().filter(|_| up_to_date).map(Arc::clone)
+        if up_to_date { state.primary.clone() } else { None }
     }
 
     /// Queries the sentinels. Falls back to the last known primary if none responds.

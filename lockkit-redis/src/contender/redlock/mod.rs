@@ -136,8 +136,11 @@ fn quorum_error(
     let permanent: Vec<_> = failed.iter().filter(|(_, error)| !error.is_retryable()).collect();
     let is_permanent =
         permanent.len() == failed.len() || permanent.len() + required > instances.len();
-    let class = permanent.first().filter(|_| is_permanent).map(|(_, error)| error.class);
-    with_causes(class.unwrap_or(ErrorClass::Unavailable), message, instances, failed)
+    let class = match permanent.first() {
+        Some((_, error)) if is_permanent => error.class,
+        _ => ErrorClass::Unavailable,
+    };
+    with_causes(class, message, instances, failed)
 }
 
 /// An error that names the `failed` instances. If it is retryable and one of them is in its grace

@@ -204,8 +204,7 @@ pub(crate) type Identity = (bool, Option<Token>);
 /// All readers compare equal, because they hold the lock together and each instance may report a
 /// different reader.
 pub(crate) fn identity(holder: &Holder) -> Identity {
-    let shared = holder.mode == Mode::Shared;
-    (shared, holder.token.filter(|_| !shared))
+    if holder.mode == Mode::Shared { (true, None) } else { (false, holder.token) }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::support::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, CallerRuntime, Outcome, Pending,
+    Batch, BatchKind, Batched, BatchedBy, Batcher, CallerRuntime, Outcome, Pending,
 };
 use lockkit_core::{BootInstant, Deadline, PerRuntime};
 use redis::Value;
@@ -18,18 +18,16 @@ use crate::format::reply;
 pub(super) struct Batchers {
     client: Arc<Client>,
     fences: bool,
-    counter: BatchCounter,
     callers: PerRuntime<Arc<Batcher<PlainBatch>>>,
     background: Arc<Batcher<PlainBatch>>,
 }
 
 impl Batchers {
     pub(super) fn new(client: Arc<Client>, fences: bool) -> Self {
-        let counter = client.core.batch_counter();
         let caller = CallerRuntime::default();
         let store = PlainBatch { client: Arc::clone(&client), caller, fences };
-        let background = Batcher::new(store, counter.clone());
-        Self { client, fences, counter, callers: PerRuntime::default(), background }
+        let background = client.core.batcher(store);
+        Self { client, fences, callers: PerRuntime::default(), background }
     }
 
     pub(super) fn begin(&self, caller: &CallerRuntime) -> Pending<PlainBatch> {
@@ -39,7 +37,7 @@ impl Batchers {
         let batcher = self.callers.of(runtime, || {
             let client = Arc::clone(&self.client);
             let store = PlainBatch { client, caller: caller.clone(), fences: self.fences };
-            Batcher::new(store, self.counter.clone())
+            self.client.core.batcher(store)
         });
         batcher.begin()
     }

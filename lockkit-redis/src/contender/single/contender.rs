@@ -268,7 +268,7 @@ impl SingleContender {
             self.call(Sender::Caller, &request, deadline).await?;
         if matches!(values.first(), Some(Value::Okay)) {
             let received = BootInstant::now();
-            let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
+            let fence = if fences { values.get(1).map(reply::time).transpose()? } else { None };
             return Ok(Some((
                 self.granted_by_set(Applied { fence, sent, received }),
                 confirmation,
@@ -320,7 +320,8 @@ impl SingleContender {
         let (response, confirmation) = self.call(sender, &request, deadline).await?;
         let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &response.first())? {
             AcquireReply::Granted { fence } => {
-                self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now())
+                let fence = if fences { Some(fence) } else { None };
+                self.granted(fence, sent, BootInstant::now())
             }
             AcquireReply::Busy { holder, mut free_in } => {
                 // Without a foreign holder, Redisson's channels would only repeat lockkit's
@@ -600,7 +601,7 @@ impl ClaimOps for SingleContender {
         // Unlike a grant, this is not rolled back: a retry needs the claim, and if the engine gives
         // up, it releases it.
         confirmation.check("the resumed claim")?;
-        self.fence = Some(fence).filter(|_| self.backend.options.fences);
+        self.fence = if self.backend.options.fences { Some(fence) } else { None };
         Ok(Resumption::Resumed { fence: self.fence, lease: Lease::new(sent, self.claim.ttl) })
     }
 }

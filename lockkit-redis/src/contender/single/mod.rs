@@ -75,7 +75,7 @@ impl SinglePrimaryBackend {
         let forms_batches = core.capabilities().forms_batches;
         Self {
             batchers: forms_batches.then(|| Batchers::new(Arc::clone(&client), options.fences)),
-            renewals: core.batch_counter().renewal_batcher(BatchRenewer(Arc::clone(&client))),
+            renewals: core.renewal_batcher(BatchRenewer(Arc::clone(&client))),
             core,
             client,
             namespace,

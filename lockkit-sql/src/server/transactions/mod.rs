@@ -200,7 +200,7 @@ pub async fn check_fence<T: Transaction>(
     key: impl AsRef<str>,
     fence: u64,
 ) -> Result<()> {
-    tx.check(&[FenceCheck::from_token(Key::new(key)?, fence)?]).await
+    tx.check(&[FenceCheck::from_token(key, fence)?]).await
 }
 
 /// Like [`check_fence`], for several pairs of a key and its fencing token, in any order.
@@ -214,20 +214,28 @@ pub async fn check_fences<T: Transaction, K: AsRef<str>>(
     tx: &mut T,
     fences: impl IntoIterator<Item = (K, u64)>,
 ) -> Result<()> {
-    let mut tokens = Vec::new();
-    for (key, fence) in fences {
-        tokens.push((Key::new(key)?, fence));
-    }
-    let checks = FenceCheck::from_tokens(tokens)?;
+    let checks = FenceCheck::from_tokens(fences)?;
     tx.check(&checks).await
 }
 
 mod sealed {
     use futures_util::future::BoxFuture;
 
-    use super::{Duration, Transaction};
+    use super::{Duration, FenceCheck, Key, Result, Transaction, async_trait};
 
-    pub trait Sealed {}
+    #[async_trait]
+    pub trait Statements: Send {
+        /// Locks `keys`, which are sorted.
+        async fn lock(&mut self, keys: &[Key]) -> Result<()>;
+
+        /// Runs and verifies `checks`, which are sorted.
+        async fn check(&mut self, checks: &[FenceCheck]) -> Result<()>;
+
+        /// Like [`check`](Self::check), in a transaction that has not read anything yet.
+        async fn check_first(&mut self, checks: &[FenceCheck]) -> Result<()> {
+            self.check(checks).await
+        }
+    }
 
     /// `sqlx::Postgres` or `sqlx::MySql`.
     pub trait Database: sqlx::Database {
@@ -245,31 +253,7 @@ mod sealed {
 }
 
 /// A transaction of `sqlx`: `Transaction<'_, Postgres>` or `Transaction<'_, MySql>`.
-#[async_trait]
-pub trait Transaction: sealed::Sealed + Send {
-    /// Locks `keys`, which are sorted.
-    ///
-    /// # Cancel safety
-    /// As [`lock_in_transaction`].
-    #[doc(hidden)]
-    async fn lock(&mut self, keys: &[Key]) -> Result<()>;
-
-    /// Runs and verifies `checks`, which are sorted.
-    ///
-    /// # Cancel safety
-    /// As [`check_fence`].
-    #[doc(hidden)]
-    async fn check(&mut self, checks: &[FenceCheck]) -> Result<()>;
-
-    /// Like [`check`](Self::check), in a transaction that has not read anything yet.
-    ///
-    /// # Cancel safety
-    /// As [`check_fence`].
-    #[doc(hidden)]
-    async fn check_first(&mut self, checks: &[FenceCheck]) -> Result<()> {
-        self.check(checks).await
-    }
-}
+pub trait Transaction: sealed::Statements {}
 
 /// The server's name in messages.
 const SERVER: &str = "the database";

@@ -35,13 +35,13 @@ fn check_first(check: &FenceCheck) -> AssertSqlSafe<String> {
 
 type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::MySql>;
 
-impl sealed::Sealed for SqlxTransaction<'_> {}
+impl Transaction for SqlxTransaction<'_> {}
 
 #[async_trait]
-impl Transaction for SqlxTransaction<'_> {
+impl sealed::Statements for SqlxTransaction<'_> {
     async fn lock(&mut self, keys: &[Key]) -> Result<()> {
         // The token 0 leaves a recorded token unchanged.
-        let checks = FenceCheck::from_tokens(keys.iter().map(|key| (key.clone(), 0)))?;
+        let checks = FenceCheck::from_tokens(keys.iter().map(|key| (key, 0)))?;
         lock_rows(self, &checks).await?;
 
         for check in &checks {

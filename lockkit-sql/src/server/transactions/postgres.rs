@@ -20,10 +20,10 @@ const LOCK: &str = "INSERT INTO lockkit_fences AS f VALUES ($1, 0) \
 
 type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::Postgres>;
 
-impl sealed::Sealed for SqlxTransaction<'_> {}
+impl Transaction for SqlxTransaction<'_> {}
 
 #[async_trait]
-impl Transaction for SqlxTransaction<'_> {
+impl sealed::Statements for SqlxTransaction<'_> {
     async fn lock(&mut self, keys: &[Key]) -> Result<()> {
         for key in keys {
             let lock = self.execute(inline(LOCK, &[Value::Bytes(key.as_str().as_bytes())])).await;

@@ -36,7 +36,7 @@ async fn a_user_who_may_not_write_locks_waits_and_renews() {
         let lock = connect(&url, NO_FENCES);
         assert_eq!(lock.core().capabilities().fencing, Fencing::None);
         let server = lock.servers().await.unwrap().remove(0);
-        assert!(server.warnings.iter().all(|(topic, _)| *topic != "privileges"), "{server:?}");
+        assert!(server.warnings().all(|each| each.topic != "privileges"), "{server:?}");
         let first = grant(&lock, KEY).await;
         let rival = connect(&url, NO_FENCES);
         assert!(rival.try_acquire(generous_request(KEY)).await.unwrap().is_none());

@@ -29,10 +29,10 @@ async fn assert_warns(url: &str, cause: &str) {
     let lock = open(url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains(cause), "no warning about {cause}: {warnings}");
-    let found = lock.servers().await.unwrap().remove(0).warnings;
+    let found = lock.servers().await.unwrap().remove(0);
     for warning in warnings.lines() {
         assert!(
-            found.iter().any(|(_, text)| warning.starts_with(text)),
+            found.warnings().any(|each| warning.starts_with(&each.text())),
             "{warning}: not in {found:?}"
         );
     }
@@ -114,8 +114,9 @@ async fn a_failed_check_stops_only_clients_that_require_failover_safety() {
     let lock = open(&url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains("fsync") && !warnings.contains("replication"), "{warnings}");
-    let facts = format!("{:?}", lock.servers().await.unwrap()[0].details);
-    assert!(facts.contains("cannot determine"), "{facts}");
+    let findings = lock.servers().await.unwrap().remove(0).findings;
+    let mut details = findings.iter().filter(|each| !each.is_warning());
+    assert!(details.any(|each| each.text().contains("cannot determine")), "{findings:?}");
     assert_refused(&url, "SELECT on `pg_stat_replication`").await;
 
     // A check that never returns.

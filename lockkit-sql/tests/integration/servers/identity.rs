@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Postgres};
+use lockkit_core::support::Finding;
 use lockkit_core::{DistributedLock, Error, LockExt, Require};
 use lockkit_sql::SqlLock;
 
@@ -22,7 +23,8 @@ fn failover_safe(lock: SqlLock) -> SqlLock {
 
 /// The warnings that `lockkit doctor` prints for the servers.
 async fn diagnosis(lock: &SqlLock) -> String {
-    format!("{:?}", lock.servers().await.unwrap()[0].warnings)
+    let server = lock.servers().await.unwrap().remove(0);
+    format!("{:?}", Vec::from_iter(server.warnings().map(Finding::text)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

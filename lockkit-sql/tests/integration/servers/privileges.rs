@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
+use lockkit_core::support::Finding;
 use lockkit_core::{DistributedLock, Error, LockExt};
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,8 +24,8 @@ async fn diagnosis(url: &str) -> String {
         assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
         return error.to_string();
     }
-    let warnings = lock.servers().await.unwrap().remove(0).warnings;
-    warnings.into_iter().filter(|(topic, _)| *topic == "privileges").map(|(_, text)| text).collect()
+    let server = lock.servers().await.unwrap().remove(0);
+    server.warnings().filter(|each| each.topic == "privileges").map(Finding::text).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -231,7 +231,9 @@ async fn the_table_belongs_to_the_owner_of_the_lock_table() {
         let remedy = format!(r#"ALTER TABLE public.{user}_watermarks OWNER TO "The App""#);
         let warnings = creator.core().warnings().join("\n");
         assert_eq!(warnings.contains(&remedy), user == expected, "{user}: {warnings}");
-        let details = format!("{:?}", creator.servers().await.unwrap()[0].details);
+        let findings = creator.servers().await.unwrap().remove(0).findings;
+        let details =
+            format!("{:?}", Vec::from_iter(findings.iter().filter(|each| !each.is_warning())));
         assert_eq!(details.contains("OWNER TO"), user == expected, "{user}: {details}");
         for login in ["member", "noinherit", "outsider"] {
             connect(login).raise_watermark(&name(), 2).await.unwrap();

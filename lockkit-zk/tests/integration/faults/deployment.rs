@@ -21,7 +21,7 @@ async fn separate_servers_in_one_url_are_reported() {
     let warning = warnings.iter().find(|text| text.contains("not one ensemble"));
     let warning = warning.expect("no warning about separate servers");
     let servers = lock.servers().await.unwrap();
-    assert!(servers[0].warnings.iter().any(|(_, text)| warning.starts_with(text)), "{servers:?}");
+    assert!(servers[0].warnings().any(|each| warning.starts_with(&each.text())), "{servers:?}");
 
     let strict = client(&hosts, PARAMS);
     Require::nothing().failover_safe().enforce(strict.core()).unwrap();

@@ -77,7 +77,13 @@ async fn a_deleted_lock_node_is_recreated() {
     let tries = 100;
     let racing = tokio::task::spawn_blocking(move || {
         // The delete succeeds only while the lock node is empty.
-        (0..tries).filter(|_| server().delete(node).unwrap_or_default()).count()
+        let mut deleted = 0_usize;
+        for _ in 0..tries {
+            if server().delete(node).unwrap_or_default() {
+                deleted += 1;
+            }
+        }
+        deleted
     });
     for _ in 0..tries {
         must_acquire(&lock, "a").await.release().await.unwrap();

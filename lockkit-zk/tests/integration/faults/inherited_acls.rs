@@ -90,7 +90,7 @@ fn job() -> Key {
 }
 
 async fn open_acl_finding(lock: &ZkLock) -> Option<Finding> {
-    let findings = lock.servers().await.unwrap().into_iter().flat_map(|server| server.findings());
+    let findings = lock.servers().await.unwrap().into_iter().flat_map(|server| server.findings);
     findings.into_iter().find(|finding| finding.check == Check::OpenAcl)
 }
 

@@ -82,7 +82,7 @@ pub(super) struct Examination {
     /// The servers in the URL, followed by the other members of their cluster.
     pub(super) members: Vec<Member>,
     /// The servers that described themselves.
-    pub(super) servers: Vec<crate::Server>,
+    pub(super) servers: Vec<crate::backend::Server>,
 }
 
 pub(super) struct Member {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{ClockSample, Error, Server};
+use crate::Error;
+use crate::backend::{ClockSample, Server};
 use lockkit_core::support::{Check, Finding, Status};
 
 use crate::cli::store::LockClient;
@@ -23,7 +24,8 @@ pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec
         servers => servers.unwrap_or_default(),
     };
     for server in &servers {
-        let mut reported = server.findings();
+        let mut reported = server.findings.clone();
+        reported.sort_by_key(Finding::is_warning);
         if let Some((status, text)) = check_version(server, minimum) {
             // A known fault of a supported version shares its line.
             let is_fault = |each: &Finding| each.check == Check::LeaseRevocation;

@@ -63,9 +63,9 @@ impl TableStrategy {
         let core = &client.connector.core;
         let batch = ExclusiveBatch::new(Arc::clone(&client), table);
         Self {
-            batcher: Batcher::new(batch, core.batch_counter()),
+            batcher: core.batcher(batch),
             statements: TableStatements::new(client.dialect, table),
-            renewals: core.batch_counter().renewal_batcher(renewer),
+            renewals: core.renewal_batcher(renewer),
             long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),
             client,
             name: table.as_str().to_owned(),

@@ -154,13 +154,12 @@ impl Inspection {
                 continue;
             };
             server.version = reported.version.as_deref().map(|version| redactor.apply(version));
-            let settings = reported.details.iter().filter(|(check, _)| SETTINGS.contains(check));
-            server.settings = settings
-                .map(|&(check, ref text)| Setting {
-                    check: check.into(),
-                    text: redactor.apply(text),
-                })
-                .collect();
+            let is_setting = |each: &&Finding| !each.is_warning() && SETTINGS.contains(&each.topic);
+            let setting = |each: &Finding| Setting {
+                check: each.topic.into(),
+                text: redactor.apply(&each.text()),
+            };
+            server.settings = reported.findings.iter().filter(is_setting).map(setting).collect();
         }
         let warnings = warnings(examination, &redactor);
         let checks = Some(checks_made(examination));
@@ -253,10 +252,10 @@ mod tests {
             examination.members.push(Member { description, addresses });
         }
         for name in ["beta.internal:1", "delta:1"] {
-            let mut server = crate::Server::new(name);
+            let mut server = crate::backend::Server::new(name);
             server.version = Some("3.4".to_owned());
-            server.details =
-                vec![("role", "a follower of alpha:1".into()), ("jobs", "none".into())];
+            server.add_detail("role", "a follower of alpha:1");
+            server.add_detail("jobs", "none");
             examination.servers.push(server);
             examination.findings.push(warning(Check::NoFsync, "no fsync").on(name));
         }

@@ -1,5 +1,7 @@
-//! TLS for the built-in backends: certificates, verification and the crypto provider. Not part of
-//! the stable API.
+//! TLS with rustls: certificates, verification and the crypto provider.
+//!
+//! Read the [`TlsFiles`] from the URL, create one [`Tls`] per client, and call [`Tls::get`] for each
+//! new connection, so that rotated certificates take effect.
 
 mod config;
 mod provider;
