@@ -3,9 +3,13 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Error, Holder, Key, Mode, Result, Token, Which};
+use lockkit_core::{Attempt, Error, Holder, Key, Mode, Result, Stage, Token, Wake, Which};
 
 use crate::common::table::INTENT;
+
+/// How many times an acquire attempt retries when its write is refused but the next snapshot shows the
+/// key as free.
+pub(crate) const MAX_ROUNDS: u32 = 3;
 
 /// The unexpired claims of one key, grouped by mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,8 +70,15 @@ impl KeySnapshot {
         Some(nanos_between(self.now, end))
     }
 
-    pub(crate) fn has_readers(&self) -> bool {
-        self.groups.iter().any(|group| group.mode_code != INTENT && group.mode == Mode::Shared)
+    /// Whether the claim is a waiting writer that must block new readers with an intent marker.
+    pub(crate) fn needs_intent(&self, stage: Stage, wanted: Mode) -> bool {
+        let is_read = |group: &ModeGroup| group.mode == Mode::Shared;
+        stage != Stage::Try && wanted == Mode::Exclusive && self.groups.iter().any(is_read)
+    }
+
+    /// The result of an attempt that these claims block.
+    pub(crate) fn busy(&self, wanted: Mode, wake: Wake) -> Attempt {
+        Attempt::Busy { wake, holder: self.holder(), free_in: self.free_in(wanted) }
     }
 
     pub(crate) fn holder(&self) -> Option<Holder> {

@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Attempt, Holder, Lease, Mode, Token, Wake, Which};
+use lockkit_core::{Attempt, Holder, Mode, Token, Wake, Which};
+
+use super::grant::Grant;
 
 /// A snapshot of a key's row. It describes the latest claim, which may have ended.
 #[derive(Debug)]
@@ -70,11 +72,8 @@ pub(crate) fn required_token(which: Which) -> Option<Token> {
     }
 }
 
-/// Converts the result of a conditional write. `grant` has the new version and the lease, or is
-/// `None` if the write matched no row. `wake` notifies a waiter when to retry.
-pub(crate) fn granted_or_busy(grant: Option<(i64, Lease)>, wake: Wake) -> Attempt {
-    match grant {
-        Some((version, lease)) => Attempt::Granted { fence: u64::try_from(version).ok(), lease },
-        None => Attempt::Busy { wake, holder: None, free_in: None },
-    }
+/// Converts the result of a conditional write. `grant` is `None` if the write matched no row. `wake`
+/// notifies a waiter when to retry.
+pub(crate) fn granted_or_busy(grant: Option<Grant>, wake: Wake) -> Attempt {
+    grant.map_or(Attempt::Busy { wake, holder: None, free_in: None }, Grant::granted)
 }

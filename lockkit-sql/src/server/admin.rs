@@ -4,16 +4,15 @@
 
 use std::sync::Arc;
 
-use lockkit_core::listing::prefix_end;
 use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 
+use crate::common::listing::{PAGE_SIZE, page_of, remaining_names};
 use crate::common::table::TableName;
-use crate::common::watermark::{page_of, remaining_names};
 use crate::server::client::Client;
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::Privilege;
 use crate::server::diagnostics;
-use crate::server::driver::connection::{Request, Row};
+use crate::server::driver::connection::Row;
 use crate::server::error::{empty_if_withheld, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
@@ -23,10 +22,6 @@ use crate::server::peers;
 use crate::server::row_security::{Command, check_lock_table};
 use crate::server::strategy::LockStrategy;
 use crate::server::watermark::Watermarks;
-
-/// The number of rows that one page scans, whether or not they are held.
-/// A page can therefore be empty. An index of held keys would slow down every claim.
-const PAGE_SIZE: usize = 500;
 
 pub(crate) struct SqlAdmin {
     client: Arc<Client>,
@@ -60,9 +55,7 @@ impl SqlAdmin {
         let list = LIST[usize::from(dialect == Dialect::MySql)];
         let list = list.replace("{t}", table.as_str()).replace("{limit}", &PAGE_SIZE.to_string());
         let list = Statement::new(dialect, &list, &["from", "until"]);
-        let core = client.connector.core.clone();
-        let watermarks =
-            Arc::new(Watermarks::new(Arc::clone(&client), core, options, table.clone()));
+        let watermarks = Arc::new(Watermarks::new(Arc::clone(&client), options));
         let grace = Arc::new(Grace::new(Arc::clone(&client), Arc::clone(&watermarks), options));
         let privileges = Privilege::all(dialect, options, table);
         Self { client, strategy, watermarks, grace, list, privileges }
@@ -75,8 +68,7 @@ impl AdminOps for SqlAdmin {
     async fn ping(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
         if client.connector.core.is_read_only() {
-            let probe = client.execute_on_other_table(Request::Text("SELECT 1"), deadline);
-            client.within(deadline, probe).await?;
+            client.query("SELECT 1", deadline).await?;
         } else {
             match client.within(deadline, self.strategy.ping(deadline)).await {
                 Err(denied @ Error::Permission(_)) => {
@@ -99,9 +91,8 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
-        let until = prefix_end(prefix.as_bytes());
-        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
-        let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
+        let range = remaining_names(prefix, from);
+        let args = [("from", Value::Bytes(&range.start)), ("until", Value::Bytes(&range.end))];
         let response = self.client.execute(&self.list, &args, deadline).await;
         let result = empty_if_withheld(response.map(|each| each.result).map_err(Error::from))?;
         check_lock_table(&self.client, Command::Select, deadline).await?;

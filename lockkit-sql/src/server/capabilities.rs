@@ -13,6 +13,8 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
     let consistency = if relaxed { Consistency::Ap(RELAXED) } else { Consistency::Cp(FULL) };
     let mut capabilities = Capabilities::new(dialect.name(), consistency, LeaseKind::Expires);
     capabilities.distributed = true;
+    // For a lock that a connection holds, a shorter TTL leaves too little time to open one, and MySQL's
+    // idle timeout counts whole seconds.
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.limited_strategy = (strategy != Strategy::Table).then(|| strategy.name());
     capabilities.inspection = true;
@@ -43,9 +45,6 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
             capabilities.forced_release = false;
             capabilities.push = true;
             capabilities.permits = strategy == Strategy::ForUpdate;
-            // A shorter TTL leaves too little time to open a connection, and MySQL's idle timeout
-            // counts whole seconds.
-            capabilities.smallest_ttl = Duration::from_secs(1);
             match dialect {
                 Dialect::Postgres => {
                     capabilities.fencing = Fencing::Strict;

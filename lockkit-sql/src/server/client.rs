@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 
 use crate::server::deployment::user_schemas::creation_guard;
 use crate::server::driver::connection::{QueryResult, Request};
+use crate::server::driver::probe::Queryable;
 use crate::server::error::{
     Code, SqlError, SqlErrorExt, repeat_changed_nothing, response_timeout, row_locked,
     table_withheld,
@@ -197,13 +198,8 @@ impl Client {
         deadline: Deadline,
         order: Option<&'a RequestOrder>,
     ) -> impl Future<Output = Result<Response, SqlError>> {
-        self.send_with_retries(
-            via,
-            Request::Statement(statement, args),
-            deadline,
-            order,
-            Retry::All,
-        )
+        let request = Request::Statement(statement, args);
+        self.send_with_retries(via, request, deadline, order, Retry::All)
     }
 
     /// Like [`execute_in_order`](Self::execute_in_order) without an order, but a missing table is
@@ -216,6 +212,16 @@ impl Client {
     ) -> Result<QueryResult, SqlError> {
         let via = Via::AnyConnection;
         Ok(self.send_with_retries(via, request, deadline, None, Retry::OnOtherTable).await?.result)
+    }
+
+    /// Sends `sql` with [`execute_on_other_table`](Self::execute_on_other_table), and enforces the
+    /// deadline.
+    pub(crate) async fn query(
+        &self,
+        sql: &str,
+        deadline: Deadline,
+    ) -> Result<QueryResult, SqlError> {
+        self.within(deadline, self.execute_on_other_table(Request::Text(sql), deadline)).await
     }
 
     async fn send_with_retries(
@@ -321,7 +327,7 @@ impl Client {
         if connector.latest_check.may_split_table() {
             let parts: Vec<_> = schema.iter().rev().map(String::as_str).collect();
             let text = format!("{}; {}", creation_guard(connector.table()), parts.join("; "));
-            match conn.send_watched(Request::Text(&text), None).await {
+            match conn.query(&text).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.outcome != Outcome::Rejected || error.is_transient() => {
                     return Err(error);
@@ -380,7 +386,7 @@ fn in_doubt(error: SqlError) -> SqlError {
 /// even if creation is interrupted.
 async fn run_schema(conn: &mut PooledConnection, schema: &[String]) -> Result<(), SqlError> {
     for part in schema.iter().rev() {
-        match conn.send_watched(Request::Text(part), None).await {
+        match conn.query(part).await {
             // PostgreSQL fails one of two concurrent creations despite `IF NOT EXISTS`.
             Err(error) if error.code == Some(Code::AlreadyExists) => {}
             other => drop(other?),

@@ -9,7 +9,6 @@ use lockkit_core::{Deadline, Error, OperationCounter, Result, Server};
 use crate::server::client::Client;
 use crate::server::deployment::incarnation::Found;
 use crate::server::deployment::privileges::{self, Privilege};
-use crate::server::driver::connection::Request;
 use crate::server::error::{Code, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::Statement;
@@ -51,7 +50,7 @@ pub(crate) async fn describe(
     let fences = core.run_with_retry(|| {
         let client = Arc::clone(client);
         let deadline = deadline.restarted();
-        async move { client.within(deadline, diagnose_fences(&client, deadline)).await }
+        async move { diagnose_fences(&client, deadline).await }
     });
     // These are not warnings, because locks need neither table.
     let tables = [(Check::JobRecords, "jobs", jobs.await), (Check::Other, "fences", fences.await)];
@@ -78,8 +77,7 @@ pub(crate) async fn explain_denial(client: &Client, denied: Error, deadline: Dea
          ORDER BY pg_table_is_visible(oid) DESC LIMIT 1",
         client.connector.table().as_str()
     );
-    let found = client.execute_on_other_table(Request::Text(&find_owner), deadline);
-    let Ok(result) = client.within(deadline, found).await else { return denied };
+    let Ok(result) = client.query(&find_owner, deadline).await else { return denied };
     let Some(Ok(owner)) = result.rows.first().map(|row| row.ascii(0)) else { return denied };
     denied.context(&format!(
         "the lock table is owned by `{}`; if logins rotate, give lockkit's tables to their common \
@@ -94,15 +92,15 @@ async fn diagnose_fences(client: &Client, deadline: Deadline) -> Result<Option<S
     // PostgreSQL logs each statement that fails, so its catalog is searched first.
     let (create, may_exist) = match client.dialect {
         Dialect::Postgres => {
-            let find = Request::Text("SELECT count(to_regclass('lockkit_fences'))");
-            let found = client.execute_on_other_table(find, deadline).await?;
+            let found =
+                client.query("SELECT count(to_regclass('lockkit_fences'))", deadline).await?;
             (transactions::POSTGRES_TABLE, found.number() > 0)
         }
         Dialect::MySql => (transactions::MYSQL_TABLE, true),
     };
     if may_exist {
         let probe = privileges::probe_upsert("lockkit_fences");
-        match client.execute_on_other_table(Request::Text(&probe), deadline).await {
+        match client.query(&probe, deadline).await {
             Ok(_) => return Ok(None),
             Err(error) if matches!(error.code, Some(Code::MissingTable | Code::Denied)) => {}
             Err(error) => return Err(error.into()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lockkit_core::support::{Finding, GracePeriod, Incarnation, Outcome, Sighting};
-use lockkit_core::{BootInstant, Deadline, Error, Result};
+use lockkit_core::{BootInstant, Deadline, Result};
 use tokio::sync::Mutex;
 
 use crate::server::client::Client;
@@ -122,7 +122,7 @@ impl Grace {
                 self.watermarks.create_table(&connect, deadline).await?;
             }
             let request = Request::Statement(&store, &[]);
-            let error = match connect().await?.send_watched(request, None).await {
+            let error = match connect().await?.send_watched(request).await {
                 Ok(result) => return Ok(Some(decode(&result.rows))),
                 Err(error) => error,
             };
@@ -162,11 +162,8 @@ impl Grace {
         }
         let client = &self.client;
         let text = sightings::read(client.dialect, client.connector.table());
-        let read = async {
-            Ok::<_, Error>(client.execute_on_other_table(Request::Text(&text), deadline).await?)
-        };
         let name = found.incarnation.sighting().name();
-        let result = client.within(deadline, read).await;
+        let result = client.query(&text, deadline).await;
         result.is_ok_and(|result| decode(&result.rows).iter().any(|stored| stored.name() == name))
     }
 }

@@ -61,7 +61,6 @@ impl Heartbeat {
 /// The pool reports a failed connection, so the result is not needed.
 async fn ping(client: &Client) {
     let deadline = client.background_deadline().with_priority(Priority::Poll);
-    let ping =
-        async { client.pool.acquire(deadline).await?.send_watched(Request::Ping, None).await };
+    let ping = async { client.pool.acquire(deadline).await?.send_watched(Request::Ping).await };
     let _ = client.within(deadline, ping).await;
 }

@@ -18,7 +18,6 @@ use lockkit_core::{Bell, Key, Wake};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::table::TableName;
 use crate::server::driver::connection::Connection;
 use crate::server::format::long_poll::wait_for_change;
 use crate::server::hosts::connector::Connector;
@@ -51,7 +50,6 @@ pub(crate) struct LongPoll(OnDemand<Poller>);
 
 struct Poller {
     connector: Arc<Connector>,
-    table: TableName,
     /// The SQL expression for the state of a row.
     state: &'static str,
     subscriptions: Mutex<HashMap<Key, Subscription>>,
@@ -71,11 +69,10 @@ struct Subscription {
 }
 
 impl LongPoll {
-    pub(crate) fn new(connector: Arc<Connector>, table: &TableName, state: &'static str) -> Self {
+    pub(crate) fn new(connector: Arc<Connector>, state: &'static str) -> Self {
         let subscriptions = Mutex::default();
         let subscribed = Notify::new();
-        let table = table.clone();
-        Self(OnDemand::new(Poller { connector, table, state, subscriptions, subscribed }))
+        Self(OnDemand::new(Poller { connector, state, subscriptions, subscribed }))
     }
 
     /// Notifies the caller once, when the row of `key` is missing or no longer has this `state`.
@@ -159,7 +156,7 @@ impl Poller {
         interval: Duration,
         duration: Duration,
     ) -> Option<(Box<Connection>, Vec<(Key, i64)>, bool)> {
-        let text = wait_for_change(&self.table, self.state, &rows, interval, duration);
+        let text = wait_for_change(self.connector.table(), self.state, &rows, interval, duration);
         let limit = duration + self.connector.core.silence_limit();
         // The request outlives a stopped poller, because a server that cannot send its response logs an
         // aborted connection.

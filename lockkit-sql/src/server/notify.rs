@@ -18,7 +18,7 @@ use sqlx::postgres::{PgListener, PgPool, PgPoolOptions};
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::client::Client;
-use crate::server::driver::connection::Request;
+use crate::server::driver::probe::Queryable;
 use crate::server::driver::tls::handshake;
 
 /// Routes notifications to the waiters of one client, by key.
@@ -181,10 +181,7 @@ async fn send_heartbeat(client: &Client, channel: &str, payload: &str) -> bool {
     let deadline = client.background_deadline();
     let text = format!("SELECT pg_notify('{channel}', '{payload}') IS NULL");
     let Ok(mut conn) = client.pool.acquire(deadline).await else { return false };
-    deadline
-        .limit(conn.send_watched(Request::Text(&text), None))
-        .await
-        .is_ok_and(|response| response.is_ok())
+    deadline.limit(conn.query(&text)).await.is_ok_and(|response| response.is_ok())
 }
 
 /// Wakes the waiters of each notified key until the `expected` payload arrives or `time` elapses.

@@ -14,8 +14,8 @@ use lockkit_core::support::ErrorClass;
 use lockkit_core::{Core, Deadline, Error, Result};
 
 use crate::server::client::Client;
-use crate::server::driver::connection::{Request, Row};
-use crate::server::error::{Code, SqlError, malformed};
+use crate::server::driver::connection::Row;
+use crate::server::error::{Code, malformed};
 use crate::server::format::dialect::Dialect;
 
 /// A kind of statement that policies filter. Those for `SELECT` also apply to the others.
@@ -132,7 +132,7 @@ FROM reach"
         command: Command,
         deadline: Deadline,
     ) -> Result<()> {
-        if let Some(row) = fetch(client, &self.query(command), deadline).await? {
+        if let Some(row) = client.query(&self.query(command), deadline).await?.rows.pop() {
             Visibility::decode(&row, command)?.warn_if_partial(&client.connector.core);
         }
         Ok(())
@@ -154,7 +154,8 @@ pub(crate) async fn check_lock_table(
         r#"SELECT t::oid::bigint FROM to_regclass('"{}"') AS t WHERE row_security_active(t::oid)"#,
         client.connector.table().as_str()
     );
-    let table = match fetch(client, &find, deadline.restarted()).await {
+    let found = client.query(&find, deadline.restarted()).await;
+    let table = match found.map(|mut found| found.rows.pop()) {
         Ok(Some(row)) => SecuredTable(row.int(0).map_err(malformed)?),
         Ok(None) => return Ok(()),
         // A compatible server may lack the function, and a hardened one may withhold it.
@@ -163,9 +164,4 @@ pub(crate) async fn check_lock_table(
         Err(error) => return Err(error.into()),
     };
     table.check(client, command, deadline.restarted()).await
-}
-
-async fn fetch(client: &Client, query: &str, deadline: Deadline) -> Result<Option<Row>, SqlError> {
-    let request = client.execute_on_other_table(Request::Text(query), deadline);
-    Ok(client.within(deadline, request).await?.rows.pop())
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{BootInstant, Core, Deadline, Error, Key, Result};
+use lockkit_core::{BootInstant, Deadline, Error, Key, Result};
 
 use crate::common::table::TableName;
 use crate::common::watermark::decode_values;
@@ -24,8 +24,6 @@ use crate::server::row_security::{Command, SecuredTable, Visibility};
 /// The watermarks that belong to one lock table. The caller bounds the duration of each method.
 pub(crate) struct Watermarks {
     client: Arc<Client>,
-    core: Core,
-    lock_table: TableName,
     /// The value of `schema=`.
     schema: Option<String>,
     migrate: bool,
@@ -52,15 +50,13 @@ enum Access {
 }
 
 impl Watermarks {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        core: Core,
-        options: &SqlOptions,
-        lock_table: TableName,
-    ) -> Self {
+    pub(crate) fn new(client: Arc<Client>, options: &SqlOptions) -> Self {
         let schema = options.schema.clone();
-        let migrate = options.migrate;
-        Self { client, core, lock_table, schema, migrate, last_found: Mutex::default() }
+        Self { client, schema, migrate: options.migrate, last_found: Mutex::default() }
+    }
+
+    fn lock_table(&self) -> &TableName {
+        self.client.connector.table()
     }
 
     pub(crate) async fn read(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
@@ -68,7 +64,7 @@ impl Watermarks {
         let (rows, _) =
             self.select(|table| sql::read(self.client.dialect, table, names), deadline).await?;
         let found = rows.iter().map(|row| (row.int(0).ok(), row.int(1).ok()));
-        decode_values(&self.lock_table, names.len(), found)
+        decode_values(self.lock_table(), names.len(), found)
     }
 
     /// Returns one page of the names in `range`.
@@ -79,7 +75,7 @@ impl Watermarks {
     ) -> Result<Vec<Vec<u8>>> {
         let (rows, visibility) =
             self.select(|table| sql::list(self.client.dialect, table, range), deadline).await?;
-        visibility.warn_if_partial(&self.core);
+        visibility.warn_if_partial(&self.client.connector.core);
 
         let decode = |row: &Row| Ok(hex::decode(&*row.ascii(0)?).unwrap_or_default());
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(malformed)
@@ -237,7 +233,7 @@ impl Watermarks {
         if dialect == Dialect::MySql || !place.schema.is_empty() {
             return Ok(place);
         }
-        let text = format!(r#"SELECT 1 FROM "{}" WHERE false"#, self.lock_table.as_str());
+        let text = format!(r#"SELECT 1 FROM "{}" WHERE false"#, self.lock_table().as_str());
         self.client.execute(&Statement::unprepared(dialect, &text), &[], deadline).await?;
         self.locate(deadline).await
     }
@@ -265,17 +261,11 @@ impl Watermarks {
 
     fn create_statements(&self, place: &Place) -> String {
         let create = sql::create(self.client.dialect, &self.table(place));
-        match self.client.dialect {
-            Dialect::Postgres => {
-                let lock_table = &self.lock_table;
-                format!(
-                    "{create}; {}; {}",
-                    sql::copy_access(lock_table),
-                    sql::other_owner(lock_table)
-                )
-            }
-            Dialect::MySql => format!("SELECT {WRITABLE}; {create}"),
+        if self.client.dialect == Dialect::MySql {
+            return format!("SELECT {WRITABLE}; {create}");
         }
+        let lock_table = self.lock_table();
+        format!("{create}; {}; {}", sql::copy_access(lock_table), sql::other_owner(lock_table))
     }
 
     /// Handles the `response` to [`create_statements`](Self::create_statements).
@@ -283,7 +273,7 @@ impl Watermarks {
         match response {
             Ok(result) => {
                 if let Some(warning) = owner_warning(&result) {
-                    self.core.warn(warning.as_str());
+                    self.client.connector.core.warn(warning.as_str());
                 }
             }
             Err(error) if error.code == Some(Code::AlreadyExists) => {}
@@ -304,7 +294,7 @@ impl Watermarks {
             match self.send(&probe_upsert(&self.table(&place)), deadline).await {
                 Ok(_) if dialect == Dialect::MySql => return Ok(None),
                 Ok(_) => {
-                    let owner = self.send(&sql::other_owner(&self.lock_table), deadline).await?;
+                    let owner = self.send(&sql::other_owner(self.lock_table()), deadline).await?;
                     return Ok(owner_warning(&owner));
                 }
                 Err(error) if error.code == Some(Code::MissingTable) => {}
@@ -316,7 +306,7 @@ impl Watermarks {
                 "their table does not exist, and `migrate=false` forbids creating it",
             ));
         }
-        let may_create = sql::may_create(dialect, &self.lock_table, self.schema.as_deref());
+        let may_create = sql::may_create(dialect, self.lock_table(), self.schema.as_deref());
         match self.send(&may_create, deadline).await {
             Ok(result) if !result.rows.is_empty() => Ok(None),
             Err(error) if error.code != Some(Code::Denied) => Err(error.into()),
@@ -334,7 +324,8 @@ impl Watermarks {
     }
 
     fn locate_query(&self) -> String {
-        sql::locate(&self.lock_table, self.schema.as_deref(), self.core.is_read_only())
+        let is_read_only = self.client.connector.core.is_read_only();
+        sql::locate(self.lock_table(), self.schema.as_deref(), is_read_only)
     }
 
     /// Decodes the result of [`sql::locate`]. Fails on a standby, which may be stale, and if the
@@ -369,14 +360,14 @@ impl Watermarks {
     fn table(&self, place: &Place) -> String {
         match self.schema {
             // The connection adds the schema.
-            Some(_) => format!("\"{}\"", self.lock_table.watermarks()),
+            Some(_) => format!("\"{}\"", self.lock_table().watermarks()),
             None => self.qualified_table(place),
         }
     }
 
     /// The table's identifier in a message. Its name is never a keyword, so it needs no quotes.
     fn qualified_table(&self, place: &Place) -> String {
-        let table = self.lock_table.watermarks();
+        let table = self.lock_table().watermarks();
         match &self.schema {
             Some(schema) => format!("\"{schema}\".{table}"),
             None if place.schema.is_empty() => table,

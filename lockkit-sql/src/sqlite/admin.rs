@@ -2,23 +2,19 @@
 
 use std::path::Path;
 
-use lockkit_core::listing::prefix_end;
 use lockkit_core::support::{Check, Finding, Level, Status, redact_path};
 use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
 
+use crate::common::listing::{PAGE_SIZE, page_of, remaining_names};
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::common::version::{VersionRow, required_token};
-use crate::common::watermark::{page_of, remaining_names};
+use crate::common::version::required_token;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::Statement;
-
-/// The number of keys that one page scans, whether or not they are held.
-const PAGE_SIZE: usize = 500;
 
 /// Requests to the lock table are not cancelled at their deadline. A statement that times out on a
 /// locked file reports the cause, which cancelling would hide.
@@ -34,22 +30,19 @@ impl AdminOps for Client {
     }
 
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
-        if self.db.uses_versions() {
-            return Ok(self.read_version(key, deadline).await?.and_then(VersionRow::into_holder));
-        }
-        Ok(self.read_claims(key, deadline).await?.holder())
+        self.read_holder(key, deadline).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
         let db = &self.db;
         let list = if db.uses_versions() { &db.versions.list } else { &db.statements.list };
-        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
+        let range = remaining_names(prefix, from);
         let query = |now| {
             sqlx::query(list.sql())
                 .bind(&db.boot.id[..])
                 .bind(now)
-                .bind(from.to_vec())
-                .bind(prefix_end(prefix.as_bytes()))
+                .bind(&range.start[..])
+                .bind(&range.end[..])
                 .bind(i64::try_from(PAGE_SIZE).unwrap_or(i64::MAX))
         };
         let keys =

@@ -26,8 +26,6 @@ use crate::sqlite::error::unsupported_strategy;
 use crate::sqlite::notify::{Notifier, SUPPORTS_NOTIFICATIONS};
 use crate::sqlite::strategy::renewal::{BatchRenewer, Renewals};
 use crate::sqlite::strategy::row_claim::RowClaim;
-use crate::sqlite::strategy::table::TableContender;
-use crate::sqlite::strategy::version::VersionContender;
 
 /// Locks in a SQLite file, for the processes of one machine. This is the default backend.
 ///
@@ -215,12 +213,9 @@ impl DistributedLock for SqliteLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        let stored = RowClaim::new(Arc::clone(&self.client), Arc::clone(&self.renewals), claim);
+        let renewals = Arc::clone(&self.renewals);
         let notifier = Arc::clone(&self.notifier);
-        if self.client.db.uses_versions() {
-            return VersionContender::new(stored, notifier).into_contender();
-        }
-        TableContender::new(stored, notifier).into_contender()
+        RowClaim::new(Arc::clone(&self.client), renewals, notifier, claim).into_contender()
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {

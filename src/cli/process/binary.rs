@@ -62,9 +62,10 @@ pub(super) fn format(
     let Some(own) = own_header() else { return Format::Supported };
     let has_own_class = header.get(CLASS) == own.get(CLASS);
     if is_elf && has_own_class && header.get(MACHINE) == own.get(MACHINE) {
+        let has_handler = || is_handled(&handlers().unwrap_or_default(), path, header);
         return match read_loader(file, header) {
             // The kernel tries its handlers first, and they may need no loader.
-            Ok(Some(loader)) if !loader.exists() && has_handler(path, header) => Format::Supported,
+            Ok(Some(loader)) if !loader.exists() && has_handler() => Format::Supported,
             Ok(Some(loader)) => Format::NeedsLoader(loader),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Format::Unsupported,
             _ => Format::Supported,
@@ -75,16 +76,15 @@ pub(super) fn format(
         return Format::Foreign;
     }
     let Some(handlers) = handlers() else { return Format::Foreign };
-    let is_handled = |path, header| handlers.iter().any(|handler| accepts(handler, path, header));
     // If lockkit is emulated, the file may be native.
-    if is_handled(path, header) || is_handled(Path::new(""), &own) {
+    if is_handled(&handlers, path, header) || is_handled(&handlers, Path::new(""), &own) {
         return Format::Supported;
     }
     Format::Unsupported
 }
 
-fn has_handler(path: &Path, header: &[u8]) -> bool {
-    handlers().is_some_and(|handlers| handlers.iter().any(|handler| accepts(handler, path, header)))
+fn is_handled(handlers: &[String], path: &Path, header: &[u8]) -> bool {
+    handlers.iter().any(|handler| accepts(handler, path, header))
 }
 
 fn read_loader(file: &File, header: &[u8]) -> io::Result<Option<PathBuf>> {

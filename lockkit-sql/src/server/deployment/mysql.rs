@@ -51,17 +51,17 @@ pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result
     }
     let findings = [
         Some(replication(&values)),
-        ignored_quorum(&values).filter(|_| is_galera(&values)),
+        if is_galera(&values) { ignored_quorum(&values) } else { None },
         values.get("key_type").map(key_type),
         mysql_table::engine(&values, usage.strategy, is_multi_primary(&values)),
         mysql_table::definition(&values, usage),
         local_locks(&values, usage.strategy),
         unsynced_log(&values, "innodb_flush_log_at_trx_commit"),
         // Crash recovery rolls back the transactions that the binary log lacks.
-        unsynced_log(&values, "sync_binlog").filter(|_| values.get("log_bin") == Some("ON")),
+        if has_binary_log(&values) { unsynced_log(&values, "sync_binlog") } else { None },
     ];
     let identity = identity(&values);
-    let replicas = replicas(&values).filter(|_| identity.store.is_none());
+    let replicas = if identity.store.is_none() { replicas(&values) } else { None };
     let findings: Vec<_> = findings.into_iter().flatten().collect();
     // A primary without replicas passes the check too, but can get an asynchronous one later.
     let awaits_replicas = SemiSync::enabled(&values).is_some() || identity.store.is_some();
@@ -119,11 +119,8 @@ fn unsynced_log(values: &Values, setting: &str) -> Option<Finding> {
 }
 
 fn identity(values: &Values) -> Identity {
-    let cluster = if is_galera(values) {
-        values.get("wsrep_cluster_state_uuid")
-    } else {
-        values.get("group_replication_group_name").filter(|_| is_group_member(values))
-    };
+    let cluster =
+        if is_galera(values) { values.get("wsrep_cluster_state_uuid") } else { group_name(values) };
     // MariaDB has no `server_uuid`, and copies of a MySQL data directory share it.
     let server = || {
         let parts = ["server_uuid", "server_id", "hostname", "port"].map(|name| values.get(name));
@@ -142,13 +139,18 @@ fn is_galera(values: &Values) -> bool {
     values.get("wsrep_on") == Some("ON") && values.get("wsrep_provider") != Some("none")
 }
 
-fn is_group_member(values: &Values) -> bool {
-    values.get("group_replication_group_name").is_some_and(|name| !name.is_empty())
+fn has_binary_log(values: &Values) -> bool {
+    values.get("log_bin") == Some("ON")
+}
+
+/// The Group Replication group that the server belongs to.
+fn group_name(values: &Values) -> Option<&str> {
+    values.get("group_replication_group_name").filter(|name| !name.is_empty())
 }
 
 fn is_multi_primary(values: &Values) -> bool {
     let single_primary = values.get("group_replication_single_primary_mode");
-    is_galera(values) || is_group_member(values) && single_primary == Some("OFF")
+    is_galera(values) || group_name(values).is_some() && single_primary == Some("OFF")
 }
 
 fn replication(values: &Values) -> Finding {
@@ -181,7 +183,7 @@ fn replication(values: &Values) -> Finding {
             "a primary with semi-synchronous replication; a failover must promote the most \
              advanced replica",
         )
-    } else if is_galera(values) || is_group_member(values) {
+    } else if is_galera(values) || group_name(values).is_some() {
         safe_replication("a member of a cluster that certifies each commit")
     } else {
         safe_replication("a primary without connected replicas")
@@ -201,8 +203,7 @@ impl<'a> SemiSync<'a> {
         [("rpl_semi_sync_master", "wait_no_slave"), ("rpl_semi_sync_source", "wait_no_replica")]
             .into_iter()
             .map(|(prefix, keep_waiting)| Self { values, prefix, keep_waiting })
-            .find(|semi_sync| semi_sync.get("enabled") == Some("ON"))
-            .filter(|_| values.get("log_bin") == Some("ON"))
+            .find(|semi_sync| semi_sync.get("enabled") == Some("ON") && has_binary_log(values))
     }
 
     fn get(&self, name: &str) -> Option<&str> {

@@ -91,11 +91,12 @@ pub(super) async fn check(
     probes.extend(user_schemas.as_deref());
     values.load(session, &probes).await?;
     let split_table = user_schemas::split_table(&values, &usage.location.table);
+    let pools_row_locks = pooled && usage.strategy == Strategy::ForUpdate;
     let findings = [
         Some(replication(&values)),
         fsync(&values),
-        asynchronous_commits(&values).filter(|_| !usage.relaxed),
-        pooled_renewals(&values).filter(|_| pooled && usage.strategy == Strategy::ForUpdate),
+        if usage.relaxed { None } else { asynchronous_commits(&values) },
+        if pools_row_locks { pooled_renewals(&values) } else { None },
         no_clock_floor(&values),
         cached_sequence(&values),
         values.get("key_type").map(key_type),

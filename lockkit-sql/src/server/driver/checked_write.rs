@@ -15,11 +15,14 @@ use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlConnection};
 
 use super::connection::{Connection, DriverConnection, QueryResult, Request, Row};
 use super::named_statements::Name;
-use crate::server::error::{Code, SqlError, classify, read_only};
+use crate::server::error::{SqlError, check_failed, read_only};
 use crate::server::format::dialect::{Dialect, IS_PRIMARY, server_id};
 
 /// Separates the statements of a request. No literal contains it, because values are hex-encoded.
 const SEPARATOR: &str = "; ";
+
+/// Describes the check in an error message.
+const CHECK: &str = "checking `read_only` after the write";
 
 /// A request that is ready to be sent on one connection.
 pub(super) struct CheckedWrite {
@@ -67,7 +70,7 @@ impl CheckedWrite {
         let mut progress = Progress::default();
         let checked = match progress.run(inner.get()?, self.text).await {
             Err(error) if progress.completed < self.statements => return Err(error),
-            Err(error) => Err(check_failed(&conn.address, error)),
+            Err(error) => Err(check_failed(&conn.address, CHECK, error)),
             Ok(()) => verify(conn, progress.result),
         };
         conn.named_statements.extend(self.names.into_iter().flatten());
@@ -116,7 +119,7 @@ fn verify(conn: &Connection, mut result: QueryResult) -> Result<QueryResult, Sql
     let row = result.rows.pop().ok_or(sqlx::Error::RowNotFound);
     let columns = row.and_then(|row| Ok((row.int(0)? != 0, row.int(1)?, row.int(2)?)));
     let (is_primary, server, last_insert_id) =
-        columns.map_err(|error| check_failed(&conn.address, error))?;
+        columns.map_err(|error| check_failed(&conn.address, CHECK, error))?;
 
     if !is_primary {
         conn.refusals.pass_over_host();
@@ -129,13 +132,4 @@ fn verify(conn: &Connection, mut result: QueryResult) -> Result<QueryResult, Sql
         result.last_insert_id = u64::try_from(last_insert_id).unwrap_or(0);
     }
     Ok(result)
-}
-
-fn check_failed(address: &str, error: sqlx::Error) -> SqlError {
-    let error = classify(address, error);
-    SqlError::unknown(format!(
-        "cannot confirm a commit on {address}: checking `read_only` after the write failed"
-    ))
-    .with_code((error.outcome == Outcome::Rejected).then_some(Code::Unconfirmed))
-    .with_source(lockkit_core::Error::from(error))
 }

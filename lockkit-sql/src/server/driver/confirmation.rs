@@ -13,13 +13,11 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::Outcome;
-
 use super::connection::{Connection, DriverConnection, QueryResult, Request};
 use super::demotion::GuardedRequest;
 use super::probe::Values;
 use super::warnings;
-use crate::server::error::{Code, SqlError, classify};
+use crate::server::error::{Code, SqlError, check_failed};
 use crate::server::format::statement::WriteEvidence;
 
 /// A commit that takes this long is checked even if replication was not synchronous before. Query
@@ -162,19 +160,11 @@ async fn confirm(conn: &mut Connection, is_slow: bool, warned: bool) -> Result<(
         }
         _ => check_mariadb(driver, wait).await,
     };
-    let unconfirmed = |cause: &str| {
-        SqlError::unknown(format!("cannot confirm a commit on {}: {cause}", conn.address))
-    };
-    match doubt {
-        Ok(None) => Ok(()),
-        Ok(Some(cause)) => Err(unconfirmed(cause).with_code(Code::Unconfirmed)),
-        Err(error) => {
-            let error = classify(&conn.address, error);
-            Err(unconfirmed("reading the state of replication failed")
-                .with_code((error.outcome == Outcome::Rejected).then_some(Code::Unconfirmed))
-                .with_source(lockkit_core::Error::from(error)))
-        }
-    }
+    let address = &conn.address;
+    let failed = |error| check_failed(address, "reading the state of replication", error);
+    let Some(cause) = doubt.map_err(failed)? else { return Ok(()) };
+    let message = format!("cannot confirm a commit on {address}: {cause}");
+    Err(SqlError::unknown(message).with_code(Code::Unconfirmed))
 }
 
 const NO_REPLICA: &str = "a synchronous replica is not connected";

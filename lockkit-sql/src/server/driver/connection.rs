@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
 use lockkit_core::support::Outcome;
 use lockkit_core::{BootInstant, ClockSample, Core};
+use sqlx::mysql::MySqlQueryResult;
+use sqlx::postgres::PgQueryResult;
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 
@@ -199,10 +202,12 @@ impl DriverConnection {
     pub(crate) async fn send(&mut self, bound: BoundRequest) -> Result<QueryResult, sqlx::Error> {
         match (self, bound) {
             (Self::Postgres { inner, .. }, BoundRequest::Postgres(query)) => {
-                collect_postgres(inner.get()?.fetch_many(query)).await
+                let parts = inner.get()?.fetch_many(query);
+                collect(parts, PgQueryResult::rows_affected, Row::Postgres).await
             }
             (Self::Postgres { inner, pooled, .. }, BoundRequest::Text(text)) => {
-                let result = collect_postgres(inner.get()?.fetch_many(sqlx::raw_sql(text))).await;
+                let parts = inner.get()?.fetch_many(sqlx::raw_sql(text));
+                let result = collect(parts, PgQueryResult::rows_affected, Row::Postgres).await;
                 // sqlx returns an error before the rest of the response arrives. If the caller
                 // disconnected now, the pooler would end the server session, which may hold another
                 // client's advisory lock. `flush`, which sqlx does not document, waits for the rest
@@ -218,10 +223,12 @@ impl DriverConnection {
                 result
             }
             (Self::MySql(inner), BoundRequest::MySql(query)) => {
-                collect_mysql(inner.get()?.fetch_many(query)).await
+                let parts = inner.get()?.fetch_many(query);
+                collect(parts, MySqlQueryResult::rows_affected, Row::MySql).await
             }
             (Self::MySql(inner), BoundRequest::Text(text)) => {
-                collect_mysql(inner.get()?.fetch_many(sqlx::raw_sql(text))).await
+                let parts = inner.get()?.fetch_many(sqlx::raw_sql(text));
+                collect(parts, MySqlQueryResult::rows_affected, Row::MySql).await
             }
             (Self::Postgres { inner, .. }, BoundRequest::Ping) => {
                 inner.get()?.ping().await.map(|()| QueryResult::default())
@@ -293,31 +300,17 @@ pub(crate) enum BoundRequest {
     Ping,
 }
 
-async fn collect_postgres(
-    mut parts: impl futures_util::Stream<
-        Item = Result<Either<sqlx::postgres::PgQueryResult, sqlx::postgres::PgRow>, sqlx::Error>,
-    > + Unpin,
-) -> Result<QueryResult, sqlx::Error> {
+/// Reads a whole response. `affected` and `wrap` convert the driver's results and rows.
+async fn collect<Done, R>(
+    mut parts: BoxStream<'_, sqlx::Result<Either<Done, R>>>,
+    affected: fn(&Done) -> u64,
+    wrap: fn(R) -> Row,
+) -> sqlx::Result<QueryResult> {
     let mut result = QueryResult::default();
     while let Some(part) = parts.try_next().await? {
         match part {
-            Either::Left(done) => result.affected += done.rows_affected(),
-            Either::Right(row) => result.rows.push(Row::Postgres(row)),
-        }
-    }
-    Ok(result)
-}
-
-async fn collect_mysql(
-    mut parts: impl futures_util::Stream<
-        Item = Result<Either<sqlx::mysql::MySqlQueryResult, sqlx::mysql::MySqlRow>, sqlx::Error>,
-    > + Unpin,
-) -> Result<QueryResult, sqlx::Error> {
-    let mut result = QueryResult::default();
-    while let Some(part) = parts.try_next().await? {
-        match part {
-            Either::Left(done) => result.affected += done.rows_affected(),
-            Either::Right(row) => result.rows.push(Row::MySql(row)),
+            Either::Left(done) => result.affected += affected(&done),
+            Either::Right(row) => result.rows.push(wrap(row)),
         }
     }
     Ok(result)

@@ -35,10 +35,8 @@ impl GuardedRequest {
             && conn.properties.statement_replication
             && let Some(unguarded) = statement.unguarded()
         {
-            return Self(Form::Checked(CheckedWrite::new(
-                conn,
-                Request::Statement(unguarded, args),
-            )));
+            let request = Request::Statement(unguarded, args);
+            return Self(Form::Checked(CheckedWrite::new(conn, request)));
         }
         if needs_confirmation && matches!(conn.driver, DriverConnection::MySql(_)) {
             return Self(Form::Checked(CheckedWrite::new(conn, request)));

@@ -135,44 +135,42 @@ pub(crate) async fn open(
         server_id(Dialect::Postgres)
     );
     let sent = SystemTime::now();
-    let result = driver.run_text(query).await;
-    let result = result.map_err(|error| classify(address, error))?;
-    let decode_error = |error| classify(address, error);
+    let convert = |error| classify(address, error);
+    let result = driver.run_text(query).await.map_err(convert)?;
     let Some(row) = result.rows.first() else {
         return Err(SqlError::not_sent(format!(
             "{address} returned no row for the connection check"
         )));
     };
-    let is_primary = row.int(1).map_err(decode_error)? != 0;
+    let is_primary = row.int(1).map_err(convert)? != 0;
     if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
     }
     // Other clients find out when they create a table, and some advisory locks need none.
-    if purpose == Purpose::Reporting && row.int(7).map_err(decode_error)? == 0 {
+    if purpose == Purpose::Reporting && row.int(7).map_err(convert)? == 0 {
         return Err(missing_schema(address));
     }
-    let pooled = row.ascii(0).map_err(decode_error)? != nonce;
+    let pooled = row.ascii(0).map_err(convert)? != nonce;
     let properties = ServerProperties {
         is_primary,
         pooled,
         statement_replication: false,
         is_mariadb: false,
-        server_id: if pooled { Some(row.int(8).map_err(decode_error)?) } else { None },
+        server_id: if pooled { Some(row.int(8).map_err(convert)?) } else { None },
         replica_wait: ReplicaWait::Postgres {
-            enabled: row.int(3).map_err(decode_error)? != 0 && !relaxed,
-            may_list_senders: row.int(4).map_err(decode_error)? != 0,
-            sends_warnings: row.int(5).map_err(decode_error)? != 0,
+            enabled: row.int(3).map_err(convert)? != 0 && !relaxed,
+            may_list_senders: row.int(4).map_err(convert)? != 0,
+            sends_warnings: row.int(5).map_err(convert)? != 0,
         },
         clock: row.clock(6, sent),
     };
     if let DriverConnection::Postgres { pooled, .. } = &mut driver {
         *pooled = properties.pooled;
     }
-    let durability_matches = (row.int(2).map_err(decode_error)? != 0) == relaxed;
+    let durability_matches = (row.int(2).map_err(convert)? != 0) == relaxed;
     if !durability_matches && !properties.pooled {
         let setting = if relaxed { "off" } else { "on" };
-        let set = driver.run_text(format!("SET synchronous_commit = {setting}")).await;
-        set.map_err(|error| classify(address, error))?;
+        driver.run_text(format!("SET synchronous_commit = {setting}")).await.map_err(convert)?;
     }
     Ok((driver, properties))
 }

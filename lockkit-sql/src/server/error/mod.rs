@@ -95,6 +95,14 @@ pub(crate) fn repeat_changed_nothing(address: &str) -> SqlError {
     ))
 }
 
+/// The error of a write that has committed, but whose `check` has then failed with `error`.
+pub(crate) fn check_failed(address: &str, check: &str, error: sqlx::Error) -> SqlError {
+    let error = classify(address, error);
+    SqlError::unknown(format!("cannot confirm a commit on {address}: {check} failed"))
+        .with_code((error.outcome == Outcome::Rejected).then_some(Code::Unconfirmed))
+        .with_source(Error::from(error))
+}
+
 /// The error of a write that was not sent, because an earlier one is waiting for its row.
 pub(crate) fn row_locked(address: &str) -> SqlError {
     SqlError::rejected(format!(

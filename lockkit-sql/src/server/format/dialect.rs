@@ -91,18 +91,12 @@ impl Dialect {
 }
 
 /// An expression for a positive number that distinguishes a server from its replicas.
-pub(crate) fn server_id(dialect: Dialect) -> &'static str {
+pub(crate) const fn server_id(dialect: Dialect) -> &'static str {
     match dialect {
         Dialect::Postgres => "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint",
         Dialect::MySql => "CAST(@@global.server_id + 1 AS SIGNED)",
     }
 }
 
-/// An expression for a number that identifies the open transaction (PostgreSQL) or the session
-/// (MySQL) within a server.
-pub(crate) fn session_id(dialect: Dialect) -> &'static str {
-    match dialect {
-        Dialect::Postgres => "txid_current()",
-        Dialect::MySql => "CAST(CONNECTION_ID() AS SIGNED)",
-    }
-}
+/// A MySQL expression for a number that identifies the session within a server.
+pub(crate) const MYSQL_SESSION_ID: &str = "CAST(CONNECTION_ID() AS SIGNED)";

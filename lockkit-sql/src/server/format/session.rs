@@ -3,13 +3,13 @@
 //! A key's row with `part = 0` stores its last fencing token. `for-update` locks the *gate* row,
 //! `part = 1`, whose `fence` column stores the key's permit limit (0 for readers and writers).
 
-use lockkit_core::Mode;
+use lockkit_core::{Key, Mode};
 
 use super::advisory_key::{AdvisoryId, arguments};
 use super::barrier::Barrier;
-use super::dialect::{Dialect, WRITABLE, server_id, session_id};
+use super::dialect::{Dialect, MYSQL_SESSION_ID, WRITABLE, server_id};
 use super::sequence::next_token;
-use super::statement::Statement;
+use super::statement::{Binding, Statement, Value, bind_key};
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 
@@ -50,8 +50,22 @@ pub(crate) struct SessionStatements {
     pub(crate) probe: Statement,
 }
 
+const PLACEHOLDERS: [&str; 9] =
+    ["key", "reads", "name", "part", "permit_limit", "number", "limit", "mark", "server"];
+
+/// The values for [`SessionStatements::fence`]. Unless the claim `reads`, the statement also clears the
+/// intent marker.
+pub(crate) fn fence_args(key: &Key, reads: bool, mark: i64, server: i64) -> [Binding<'_>; 4] {
+    [
+        bind_key(key),
+        ("reads", Value::Int(i64::from(reads))),
+        ("mark", Value::Int(mark)),
+        ("server", Value::Int(server)),
+    ]
+}
+
 /// A condition: the row is old enough for a sweep to delete it.
-pub(crate) fn is_old(dialect: Dialect) -> &'static str {
+pub(crate) const fn is_old(dialect: Dialect) -> &'static str {
     match dialect {
         Dialect::Postgres => "used < now() - interval '1 day'",
         Dialect::MySql => "used < UNIX_TIMESTAMP() - 86400",
@@ -99,29 +113,15 @@ impl SessionStatements {
             let text = text
                 .replace("{same_server}", same_server)
                 .replace("{server_id}", server_id(dialect))
-                .replace("{session_id}", session_id(dialect))
+                .replace("{session_id}", MYSQL_SESSION_ID)
                 .replace("{next_token}", &next_token)
                 .replace("{is_old}", is_old(dialect))
                 .replace("{guard}", WRITABLE);
-            Statement::new(
-                dialect,
-                &text.replace("{t}", table.as_str()),
-                &[
-                    "key",
-                    "reads",
-                    "name",
-                    "part",
-                    "permit_limit",
-                    "number",
-                    "limit",
-                    "mark",
-                    "server",
-                ],
-            )
+            Statement::new(dialect, &text.replace("{t}", table.as_str()), &PLACEHOLDERS)
         };
         let variants = |postgres: &str, mysql: &str| {
             let text = if dialect == Dialect::Postgres { postgres } else { mysql };
-            let admits_readers = Barrier::postgres("{number}").is_open();
+            let admits_readers = Barrier::postgres("{number}").is_open;
             [("", "true"), ("_shared", &admits_readers)].map(|(shared, admitted)| {
                 let text = text.replace("{shared}", shared).replace("{admitted}", admitted);
                 [false, true].map(|pair| new(&text.replace("{id}", &arguments("{number}", pair))))

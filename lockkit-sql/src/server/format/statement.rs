@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use lockkit_core::Key;
 use sqlx::AssertSqlSafe;
 
 use super::dialect::{Dialect, WRITABLE, on_primary};
@@ -19,8 +20,14 @@ pub(crate) enum Value<'a> {
     Ascii(&'a str),
 }
 
-/// Values by placeholder name.
-pub(crate) type Bindings<'a> = &'a [(&'static str, Value<'a>)];
+/// The name of a placeholder, and its value.
+pub(crate) type Binding<'a> = (&'static str, Value<'a>);
+pub(crate) type Bindings<'a> = &'a [Binding<'a>];
+
+/// Binds the placeholder `key`.
+pub(crate) fn bind_key(key: &Key) -> Binding<'_> {
+    ("key", Value::Bytes(key.as_str().as_bytes()))
+}
 
 /// The part of a MySQL response that shows whether a statement has written anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use lockkit_core::Key;
 
 use super::dialect::{Dialect, WRITABLE, postgres_has_schema, postgres_is_primary};
 use super::hex::literal;
+use crate::common::listing::PAGE_SIZE;
 use crate::common::table::TableName;
-use crate::common::watermark::PAGE_SIZE;
 
 /// The statement that creates the table. It fails if the table exists.
 pub(crate) fn create(dialect: Dialect, table: &str) -> String {

@@ -80,18 +80,15 @@ impl Connector {
         usage: Usage,
         core: Core,
     ) -> Self {
-        let (last_failure, pooled, next_check, store, survey) = Default::default();
-        let hosts = Arc::new(Hosts::new(candidates, timeout, core.clone()));
-        let checks = Semaphore::new(CONCURRENT_CHECKS);
         Self {
             dialect,
-            hosts,
-            last_failure,
-            pooled,
-            next_check,
-            checks,
-            store,
-            survey,
+            hosts: Arc::new(Hosts::new(candidates, timeout, core.clone())),
+            last_failure: AtomicU64::new(0),
+            pooled: AtomicBool::new(false),
+            next_check: AtomicU64::new(0),
+            checks: Semaphore::new(CONCURRENT_CHECKS),
+            store: CurrentStore::default(),
+            survey: Survey::default(),
             latest_check: LatestCheck::default(),
             latest_incarnation: LatestIncarnation::default(),
             usage,
@@ -308,30 +305,29 @@ impl Connector {
         };
         let started = BootInstant::now();
         let step_limit = self.hosts.timeout.max(self.core.silence_limit());
-        match self.core.handshake(self.hosts.explicit_timeout(), step_limit, open).await {
-            Ok(conn) => {
-                let (driver, properties) = conn?;
-                self.core.record_store_clock(properties.clock.filter(|_| properties.is_primary));
-                let took = BootInstant::now().as_nanos().saturating_sub(started.as_nanos());
-                self.last_handshake.store(took, Ordering::Relaxed);
-                Ok(Box::new(Connection {
-                    driver,
-                    properties,
-                    address,
-                    core: self.core.clone(),
-                    settings: SessionSettings::default(),
-                    named_statements: NamedStatements::default(),
-                    refusals: Refusals::default(),
-                    login: login.into(),
-                    opened: started,
-                    is_reused: false,
-                }))
-            }
-            Err(timeout) => Err(SqlError::not_sent(format!(
-                "connection to {address} timed out after {timeout:?}",
-                timeout = rounded(timeout)
-            ))),
+        let opened = self.core.handshake(self.hosts.explicit_timeout(), step_limit, open).await;
+        let (driver, properties) = opened.map_err(|timeout| {
+            let timeout = rounded(timeout);
+            SqlError::not_sent(format!("connection to {address} timed out after {timeout:?}"))
+        })??;
+
+        if properties.is_primary {
+            self.core.record_store_clock(properties.clock);
         }
+        let took = BootInstant::now().as_nanos().saturating_sub(started.as_nanos());
+        self.last_handshake.store(took, Ordering::Relaxed);
+        Ok(Box::new(Connection {
+            driver,
+            properties,
+            address,
+            core: self.core.clone(),
+            settings: SessionSettings::default(),
+            named_statements: NamedStatements::default(),
+            refusals: Refusals::default(),
+            login: login.into(),
+            opened: started,
+            is_reused: false,
+        }))
     }
 
     pub(crate) fn op_timeout(&self) -> Duration {

@@ -86,7 +86,8 @@ impl Search {
 
 impl Hosts {
     pub(super) fn new(candidates: Vec<Candidate>, timeout: Option<Duration>, core: Core) -> Self {
-        let (current, several_writable) = Default::default();
+        let current = AtomicUsize::new(0);
+        let several_writable = AtomicBool::new(false);
         let is_timeout_explicit = timeout.is_some();
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
         let refused = candidates.iter().map(|_| Arc::default()).collect();

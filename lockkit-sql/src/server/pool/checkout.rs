@@ -54,7 +54,7 @@ impl PooledConnection {
 
 impl Queryable for PooledConnection {
     async fn query(&mut self, sql: &str) -> Result<QueryResult, SqlError> {
-        self.send_watched(Request::Text(sql), None).await
+        self.send_watched(Request::Text(sql)).await
     }
 }
 

@@ -45,19 +45,19 @@ impl PooledConnection {
     ///
     /// # Cancel safety
     /// Once polled, the request may take effect. If this future is dropped, the request continues
-    /// in the background, and holds `order` for up to `op_timeout`.
+    /// in the background.
     pub(crate) fn send_watched(
         &mut self,
         request: Request<'_>,
-        order: Option<OrderGuard>,
     ) -> impl Future<Output = Result<QueryResult, SqlError>> {
-        self.send_on_row(request, order, None)
+        self.send_on_row(request, None, None)
     }
 
     /// Like [`send_watched`](Self::send_watched), and reports the response to `write`.
     ///
     /// # Cancel safety
-    /// As `send_watched`. A request that continues in the background keeps `write` until it ends.
+    /// As `send_watched`. A request that continues in the background keeps `write` until it ends,
+    /// and `order` for up to `op_timeout`.
     pub(crate) async fn send_on_row(
         &mut self,
         request: Request<'_>,

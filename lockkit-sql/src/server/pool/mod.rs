@@ -191,15 +191,7 @@ impl Pool {
         if shared.inner.lock().fastest_handshake >= NEAR_HANDSHAKE {
             return;
         }
-        let emptied = async {
-            loop {
-                let changed = shared.changed.notified();
-                if shared.inner.lock().state.total() == 0 {
-                    return;
-                }
-                changed.await;
-            }
-        };
+        let emptied = shared.until(|inner| inner.state.total() == 0);
         let _ = timeout(MAX_DRAIN, emptied).await;
     }
 }

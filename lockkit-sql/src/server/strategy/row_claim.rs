@@ -12,7 +12,7 @@ use crate::common::table::encode_mode;
 use crate::server::client::{Client, RequestOrder, Response};
 use crate::server::error::SqlError;
 use crate::server::format::hex::encode_label;
-use crate::server::format::statement::{Statement, Value};
+use crate::server::format::statement::{Statement, Value, bind_key};
 use crate::server::pool::{Reservation, Via};
 
 /// A claim that is stored in the row of its key. The strategy supplies the statements.
@@ -66,7 +66,7 @@ impl RowClaim {
         let mode = encode_mode(self.claim.mode);
         let mode = mode.map_err(|error| SqlError::from_error(&error, Outcome::NotSent))?;
         let args = [
-            ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
+            bind_key(&self.claim.key),
             ("token", Value::Ascii(&self.token)),
             ("mode", Value::Int(mode)),
             ("label", Value::Ascii(&self.label)),

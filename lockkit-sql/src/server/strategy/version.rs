@@ -13,6 +13,7 @@ use lockkit_core::{
 use super::renewal::BatchRenewer;
 use super::row_claim::{Expected, RowClaim};
 use super::{LockStrategy, for_read};
+use crate::common::grant::Grant;
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
@@ -23,7 +24,7 @@ use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::long_poll::{VERSION_STATE, version_state};
-use crate::server::format::statement::Value;
+use crate::server::format::statement::{Value, bind_key};
 use crate::server::format::version::VersionStatements;
 use crate::server::long_poll::LongPoll;
 use crate::server::pool::Via;
@@ -41,7 +42,7 @@ impl VersionStrategy {
         Self {
             statements: VersionStatements::new(client.dialect, table),
             renewals: RenewalBatcher::new(renewer),
-            long_poll: LongPoll::new(Arc::clone(&client.connector), table, VERSION_STATE),
+            long_poll: LongPoll::new(Arc::clone(&client.connector), VERSION_STATE),
             client,
         }
     }
@@ -55,11 +56,15 @@ impl VersionStrategy {
     }
 
     async fn read(&self, key: &Key, deadline: Deadline) -> Result<Option<VersionRow>> {
-        let args = [("key", Value::Bytes(key.as_str().as_bytes()))];
-        let read = &self.statements.read;
-        let response = self.client.execute(read, &args, deadline).await?;
+        let response =
+            self.client.execute(&self.statements.read, &[bind_key(key)], deadline).await?;
         decode_row(&response.result)
     }
+}
+
+/// Converts the response to an update that returns the version.
+fn grant_of(response: &Response, ttl: Duration) -> Grant {
+    Grant { fence: response.result.number(), lease: Lease::new(response.sent, ttl) }
 }
 
 fn decode_row(result: &QueryResult) -> Result<Option<VersionRow>> {
@@ -116,7 +121,7 @@ impl LockStrategy for VersionStrategy {
             }
             let token = required_token(which).map(|token| token.to_string()).unwrap_or_default();
             let args = [
-                ("key", Value::Bytes(key.as_str().as_bytes())),
+                bind_key(key),
                 ("version", Value::Int(row.version)),
                 ("token", Value::Ascii(&token)),
             ];
@@ -158,19 +163,22 @@ impl VersionContender {
                     // claim now holds the key, so newer attempts must not overtake this request.
                     let for_holder = deadline.with_priority(Priority::Release);
                     let row = strategy.read(&stored.claim.key, for_holder).await?;
+                    let lease = Lease::new(inserted.sent, ttl);
                     row.filter(|row| row.token == Some(stored.claim.token))
-                        .map(|row| (row.version, Lease::new(inserted.sent, ttl)))
+                        .map(|row| Grant { fence: row.version, lease })
                 }
                 None => None,
             },
             Decision::Update(version) => {
                 stored.expected = Expected::Version(version);
-                let updated = stored.try_grant(&statements.update, deadline).await?;
-                updated.map(|updated| (updated.result.number(), Lease::new(updated.sent, ttl)))
+                stored
+                    .try_grant(&statements.update, deadline)
+                    .await?
+                    .map(|done| grant_of(&done, ttl))
             }
             Decision::Renew(version) => {
                 let lease = stored.update_expiry(&statements.renew, ttl, deadline).await?;
-                lease.map(|lease| (version, lease))
+                lease.map(|lease| Grant { fence: version, lease })
             }
             Decision::Busy(row) => {
                 return Ok(row.into_busy(strategy.subscribe(stage, &stored.claim.key, state)));
@@ -205,13 +213,9 @@ impl ClaimOps for VersionContender {
     }
 
     async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
-        Ok(match self.stored.resume(&self.strategy.statements.resume, from, deadline).await? {
-            Some(Response { result, sent, .. }) => Resumption::Resumed {
-                fence: u64::try_from(result.number()).ok(),
-                lease: Lease::new(sent, self.stored.claim.ttl),
-            },
-            None => Resumption::Gone,
-        })
+        let resumed = self.stored.resume(&self.strategy.statements.resume, from, deadline).await?;
+        let Some(resumed) = resumed else { return Ok(Resumption::Gone) };
+        Ok(grant_of(&resumed, self.stored.claim.ttl).resumed())
     }
 
     async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {

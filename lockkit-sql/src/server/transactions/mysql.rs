@@ -46,8 +46,8 @@ impl sealed::Statements for SqlxTransaction<'_> {
 
         for check in &checks {
             // Any recorded token is acceptable, so only the snapshot is verified.
-            let reply = read_and_count(self, check).await?;
-            check.verify_mysql(0, reply.affected_rows)?;
+            let (_, affected_rows) = read_and_count(self, check).await?;
+            check.verify_mysql(0, affected_rows)?;
         }
         Ok(())
     }
@@ -56,8 +56,8 @@ impl sealed::Statements for SqlxTransaction<'_> {
         lock_rows(self, checks).await?;
 
         for check in checks {
-            let reply = read_and_count(self, check).await?;
-            check.verify_mysql(reply.ahead, reply.affected_rows)?;
+            let (ahead, affected_rows) = read_and_count(self, check).await?;
+            check.verify_mysql(ahead, affected_rows)?;
         }
         Ok(())
     }
@@ -72,12 +72,6 @@ impl sealed::Statements for SqlxTransaction<'_> {
     }
 }
 
-/// The arguments of [`FenceCheck::verify_mysql`].
-struct Reply {
-    ahead: i64,
-    affected_rows: u64,
-}
-
 /// Locks the rows of all keys. This must precede the first read, which fixes the snapshot.
 async fn lock_rows(conn: &mut MySqlConnection, checks: &[FenceCheck]) -> Result<()> {
     for check in checks {
@@ -86,14 +80,15 @@ async fn lock_rows(conn: &mut MySqlConnection, checks: &[FenceCheck]) -> Result<
     Ok(())
 }
 
-async fn read_and_count(conn: &mut MySqlConnection, check: &FenceCheck) -> Result<Reply> {
+/// Returns the arguments of [`FenceCheck::verify_mysql`].
+async fn read_and_count(conn: &mut MySqlConnection, check: &FenceCheck) -> Result<(i64, u64)> {
     let row = bind(MYSQL_READ, check).fetch_one(&mut *conn).await.map_err(convert)?;
     let ahead = row.try_get("ahead").map_err(convert)?;
     let counter: i64 = row.try_get("counter").map_err(convert)?;
 
     let count = sqlx::query(MYSQL_COUNT).bind(check.name()).bind(counter);
     let done = count.execute(conn).await.map_err(convert)?;
-    Ok(Reply { ahead, affected_rows: done.rows_affected() })
+    Ok((ahead, done.rows_affected()))
 }
 
 fn bind(sql: &'static str, check: &FenceCheck) -> Query<'static, sqlx::MySql, MySqlArguments> {

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::{redact_path, rounded};
-use lockkit_core::{Deadline, Error, Key, Result};
+use lockkit_core::{Deadline, Error, Holder, Key, Result};
 use sqlx::sqlite::SqliteRow;
 
 use self::boot::ClockSample;
@@ -139,6 +139,18 @@ impl Client {
             query.bind(&b""[..]).bind(&self.db.boot.id[..]).bind(now)
         };
         self.read(deadline, query, decode_version).await
+    }
+
+    /// Reads the current holder of `key`, for either strategy.
+    pub(crate) async fn read_holder(
+        &self,
+        key: &Key,
+        deadline: Deadline,
+    ) -> Result<Option<Holder>> {
+        if self.db.uses_versions() {
+            return Ok(self.read_version(key, deadline).await?.and_then(VersionRow::into_holder));
+        }
+        Ok(self.read_claims(key, deadline).await?.holder())
     }
 
     /// Awaits `request` until `deadline`, even if the disk hangs.

@@ -33,14 +33,10 @@ pub(crate) struct OpenFile {
 
 /// Opens a connection that is ready for lock statements.
 pub(crate) async fn open(db: &Database, deadline: Instant) -> Result<OpenFile> {
-    tokio::time::timeout_at(deadline.into(), open_with_retries(db, deadline)).await.unwrap_or_else(
-        |_| {
-            Err(Error::unavailable(format!(
-                "timed out opening the database `{}`",
-                redact_path(&db.path)
-            )))
-        },
-    )
+    let opened = tokio::time::timeout_at(deadline.into(), open_with_retries(db, deadline)).await;
+    opened.map_err(|_| {
+        Error::unavailable(format!("timed out opening the database `{}`", redact_path(&db.path)))
+    })?
 }
 
 async fn open_with_retries(db: &Database, deadline: Instant) -> Result<OpenFile> {
@@ -95,12 +91,10 @@ async fn try_open(db: &Database) -> Result<Option<OpenFile>, OpenError> {
         ensure_boot_recorded(db, conn.get()?).await?;
     }
     let after = db.file().await.map_err(OpenError::Fatal)?;
-    Ok(before.filter(|_| before == after).map(|file| OpenFile {
-        conn,
-        file,
-        counter: 0,
-        configured_sync: None,
-    }))
+    if before != after {
+        return Ok(None);
+    }
+    Ok(after.map(|file| OpenFile { conn, file, counter: 0, configured_sync: None }))
 }
 
 async fn switch_to_wal(conn: &mut SqliteConnection) -> Result<(), sqlx::Error> {

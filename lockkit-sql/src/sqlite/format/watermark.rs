@@ -1,8 +1,8 @@
 //! The table of watermarks and its statements. The table's name and definition are FROZEN.
 
 use super::Statement;
+use crate::common::listing::PAGE_SIZE;
 use crate::common::table::TableName;
-use crate::common::watermark::PAGE_SIZE;
 
 #[derive(Debug)]
 pub(crate) struct WatermarkStatements {

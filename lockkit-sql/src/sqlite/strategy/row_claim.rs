@@ -1,13 +1,19 @@
-//! The requests that the `table` and `version` strategies have in common.
+//! The operations of one claim. The `table` and `version` strategies differ mainly in their attempts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Claim, Deadline, Lease, Released, Renewal, Result, Resumption, Token};
+use lockkit_core::{
+    Attempt, Claim, ClaimOps, Deadline, Lease, Released, Renewal, Result, Resumption, Stage, Token,
+    Watched,
+};
 use sqlx::Row;
+use sqlx::sqlite::SqliteRow;
 
+use super::intent::Intent;
 use super::renewal::{HeldClaim, Renewals};
-use crate::common::table::encode_mode;
+use crate::common::grant::Grant;
+use crate::common::table::{INTENT, encode_mode};
 use crate::sqlite::client::Client;
 use crate::sqlite::client::boot::ClockSample;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
@@ -15,11 +21,20 @@ use crate::sqlite::client::file::FileId;
 use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::Statement;
 use crate::sqlite::format::batch::ClaimRow;
+use crate::sqlite::notify::Notifier;
+
+/// How long a cancelled request can still take effect after a release.
+///
+/// A connection runs its statements in order, so a release normally follows all cancelled requests.
+/// Only a connection that was replaced may still be running such a request, and its busy timeout is
+/// a few milliseconds.
+const LATE_EFFECTS: Duration = Duration::from_millis(100);
 
 /// A claim that is stored in a row.
 pub(crate) struct RowClaim {
     pub(super) client: Arc<Client>,
     renewals: Renewals,
+    pub(super) notifier: Arc<Notifier>,
     pub(super) claim: Claim,
     /// Whether the claim was granted, or a request's outcome is unknown.
     pub(super) may_be_held: bool,
@@ -27,16 +42,28 @@ pub(crate) struct RowClaim {
     pub(super) file: Option<FileId>,
     /// See [`ClaimRow::id`].
     pub(super) row_id: Option<i64>,
-}
-
-pub(super) struct Grant {
-    pub(super) fence: i64,
-    pub(super) lease: Lease,
+    /// Only the `table` strategy stores intent markers.
+    pub(super) intent: Intent,
 }
 
 impl RowClaim {
-    pub(crate) fn new(client: Arc<Client>, renewals: Renewals, claim: Claim) -> Self {
-        Self { client, renewals, claim, may_be_held: false, file: None, row_id: None }
+    pub(crate) fn new(
+        client: Arc<Client>,
+        renewals: Renewals,
+        notifier: Arc<Notifier>,
+        claim: Claim,
+    ) -> Self {
+        let intent = Intent::default();
+        Self {
+            client,
+            renewals,
+            notifier,
+            claim,
+            may_be_held: false,
+            file: None,
+            row_id: None,
+            intent,
+        }
     }
 
     /// Binds this claim's key as `?1` and its claim token as `?2`.
@@ -62,15 +89,54 @@ impl RowClaim {
         Lease::new(now.sent, self.claim.ttl)
     }
 
+    /// Runs a `query` that returns the claim's fencing token if it has started a lease at `now`.
+    pub(super) async fn fetch_grant(
+        &self,
+        conn: &mut ConnectionGuard<'_>,
+        query: BoundQuery,
+        now: ClockSample,
+    ) -> sqlx::Result<Option<Grant>> {
+        let rows = conn.rows(query).await?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        Ok(Some(Grant { fence: row.try_get(0)?, lease: self.lease(now) }))
+    }
+
+    /// Returns `None` if the claim is no longer held.
+    pub(super) async fn renew_individually(&self, deadline: Deadline) -> Result<Option<Lease>> {
+        let db = &self.client.db;
+        let renew = if db.uses_versions() { &db.versions.renew } else { &db.statements.renew };
+        let query = |now| self.query_until(renew, now, self.claim.ttl);
+        let now = self.client.update_expiry(self.file, 1, deadline, query).await?;
+        Ok(now.map(|now| self.lease(now)))
+    }
+}
+
+impl ClaimOps for RowClaim {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    fn late_effects(&self) -> Duration {
+        LATE_EFFECTS
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        if self.client.db.uses_versions() {
+            return self.attempt_version(stage, deadline).await;
+        }
+        self.attempt_table(stage, deadline).await
+    }
+
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        let wake = self.notifier.subscribe();
+        Ok(Watched::of(self.client.read_holder(&self.claim.key, deadline).await?, wake))
+    }
+
     /// Takes over the detached claim `from`.
     ///
     /// # Cancel safety
     /// Once polled, the statement may take effect. A later release runs after it.
-    pub(super) async fn resume(
-        &mut self,
-        from: &[Token],
-        deadline: Deadline,
-    ) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
         self.may_be_held = true;
 
@@ -87,26 +153,14 @@ impl RowClaim {
                 .bind(mode);
             self.fetch_grant(&mut conn, query, now).await
         })?;
-        let Some(Grant { fence, lease }) = resumed else { return Ok(Resumption::Gone) };
+        let Some(grant) = resumed else { return Ok(Resumption::Gone) };
 
         self.file = conn.file();
-        self.row_id = Some(fence);
-        Ok(Resumption::Resumed { fence: u64::try_from(fence).ok(), lease })
+        self.row_id = Some(grant.fence);
+        Ok(grant.resumed())
     }
 
-    /// Runs a `query` that returns the claim's fencing token if it has started a lease at `now`.
-    pub(super) async fn fetch_grant(
-        &self,
-        conn: &mut ConnectionGuard<'_>,
-        query: BoundQuery,
-        now: ClockSample,
-    ) -> sqlx::Result<Option<Grant>> {
-        let rows = conn.rows(query).await?;
-        let Some(row) = rows.first() else { return Ok(None) };
-        Ok(Some(Grant { fence: row.try_get(0)?, lease: self.lease(now) }))
-    }
-
-    pub(super) async fn renew(&self, deadline: Deadline) -> Result<Renewal> {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let row =
             ClaimRow { key: self.claim.key.clone(), token: self.claim.token, id: self.row_id };
         let held = HeldClaim { row, file: self.file };
@@ -117,27 +171,57 @@ impl RowClaim {
         self.renewals.renew_by(held, self.claim.ttl, deadline, individually).await
     }
 
-    /// Returns `None` if the claim is no longer held.
-    pub(super) async fn renew_individually(&self, deadline: Deadline) -> Result<Option<Lease>> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        // A waiter whose attempts all returned busy has nothing to release.
+        if !self.may_be_held && !self.intent.may_exist() {
+            return Ok(Released::NotFound);
+        }
+
         let db = &self.client.db;
-        let renew = if db.uses_versions() { &db.versions.renew } else { &db.statements.renew };
-        let query = |now| self.query_until(renew, now, self.claim.ttl);
-        let now = self.client.update_expiry(self.file, 1, deadline, query).await?;
-        Ok(now.map(|now| self.lease(now)))
+        let release =
+            if db.uses_versions() { &db.versions.release } else { &db.statements.release };
+        let mut conn = self.client.writer.acquire(db, deadline).await?;
+        let claims = retry!(conn, Accept::AnyFile, {
+            if self.intent.may_exist() {
+                let rows = conn.rows(self.query(&db.statements.release_all)).await;
+                rows.and_then(|rows| count_claims(&rows))
+            } else {
+                conn.execute(self.query(release)).await.map(|done| done.rows_affected())
+            }
+        })?;
+
+        // `version` keeps its rows, because they store the fencing tokens.
+        if !db.uses_versions() {
+            self.client.sweep(&mut conn).await;
+        }
+        Ok(if claims > 0 { Released::Freed } else { Released::NotFound })
     }
 
-    /// Makes the claim in `file` expire after `rest`. The renewal connection orders this after any
-    /// renewal that is still in flight.
-    pub(super) async fn linger(
-        &self,
-        file: Option<FileId>,
-        rest: Duration,
-        deadline: Deadline,
-    ) -> Result<Option<Released>> {
+    /// The renewal connection orders this after any renewal that is still in flight.
+    async fn linger(&mut self, rest: Duration, mut deadline: Deadline) -> Result<Option<Released>> {
         let db = &self.client.db;
+        let mut file = self.file;
+        if !db.uses_versions() {
+            file = db.file().await?;
+            if file.is_none() {
+                return Ok(Some(Released::NotFound));
+            }
+            if self.intent.may_exist() {
+                let mut conn = self.client.writer.acquire(db, deadline).await?;
+                // If this fails, the marker expires soon anyway.
+                let _ = conn.execute(self.query(&db.statements.clear_intent)).await;
+            }
+            deadline = deadline.restarted();
+        }
+
         let linger = if db.uses_versions() { &db.versions.linger } else { &db.statements.linger };
         let query = |now| self.query_until(linger, now, rest);
         let was_found = self.client.update_expiry(file, 1, deadline, query).await?.is_some();
         Ok(Some(if was_found { Released::Freed } else { Released::NotFound }))
     }
+}
+
+/// Counts the rows that `release_all` deleted, excluding intent markers.
+fn count_claims(rows: &[SqliteRow]) -> sqlx::Result<u64> {
+    rows.iter().map(|row| Ok(u64::from(row.try_get::<i64, _>(0)? != INTENT))).sum()
 }

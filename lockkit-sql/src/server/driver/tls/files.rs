@@ -84,5 +84,5 @@ fn paths(options: &impl ConnectOptions, verifies: bool, parameters: [&str; 3]) -
             Input::File(path) => Some(path),
             Input::Inline => None,
         });
-    TlsFiles { ca: ca.filter(|_| verifies), client: cert.zip(key) }
+    TlsFiles { ca: if verifies { ca } else { None }, client: cert.zip(key) }
 }

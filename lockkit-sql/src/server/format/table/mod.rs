@@ -15,66 +15,48 @@ use super::dialect::Dialect;
 use super::statement::{Statement, WriteEvidence};
 use crate::common::table::TableName;
 
-/// The SQL of one dialect. The placeholders are `key`, `token`, `mode`, `label` and `ttl`
+/// The SQL of one dialect, in which `{t}` is the table name.
+pub(crate) type Templates = TableStatements<String>;
+
+/// The statements for one table. The placeholders are `key`, `token`, `mode`, `label` and `ttl`
 /// (microseconds), for `resume` also `from`, and for `rewrite` also `old`, `claims` and `ends`.
-/// `{t}` is the table name.
-pub(crate) struct Templates {
+#[derive(Debug)]
+pub(crate) struct TableStatements<S = Statement> {
     /// These three grant the claim unless another one blocks it. A claim that is already held is
     /// granted again with a new lease.
-    pub(crate) exclusive: String,
-    pub(crate) shared: String,
-    pub(crate) permit: String,
-    /// Grants a new exclusive claim if the row exists. Empty if that is no faster than the upsert.
-    pub(crate) acquire_existing: String,
+    exclusive: S,
+    shared: S,
+    permit: S,
+    /// Grants a new exclusive claim if the row exists. `None` if that is no faster than the upsert.
+    acquire_existing: Option<S>,
     /// Extends an unexpired claim. It never shortens the claim, because requests can arrive out of
     /// order.
-    pub(crate) renew: String,
+    pub(crate) renew: S,
     /// Sets an unexpired claim to expire exactly `ttl` from now.
-    pub(crate) linger: String,
+    pub(crate) linger: S,
     /// Like `renew`, for the claim of this mode whose token is `token` or else `from`. Also stores
     /// `token` and `label` in its record, and returns its fencing token. `from` comes from a ticket,
     /// so it must match only at the start of a record and never inside a label. Replacing it may shorten
     /// the lease.
-    pub(crate) resume: String,
+    pub(crate) resume: S,
     /// Removes a claim's record.
-    pub(crate) release: String,
+    release: S,
     /// A cheaper release for an exclusive claim, which is the row's only record.
-    pub(crate) release_exclusive: String,
+    release_exclusive: S,
     /// Stores the intent marker of a writer that waits for readers.
-    pub(crate) set_intent: String,
-    pub(crate) clear_intent: String,
+    pub(crate) set_intent: S,
+    pub(crate) clear_intent: S,
     /// Returns `mode`, `claims`, `ends`, `closed`, `waited` and the server's time, and in MySQL
     /// the row's [state](super::long_poll).
-    pub(crate) read: String,
+    pub(crate) read: S,
     /// Like `read`, and requests release notifications for `ttl`.
-    pub(crate) watch: String,
+    pub(crate) watch: S,
     /// Replaces `claims` and `ends` if `claims` still equals `old`.
-    pub(crate) rewrite: String,
+    pub(crate) rewrite: S,
     /// Deletes (in MySQL, selects) expired rows whose last grant is older than `ttl`.
-    pub(crate) sweep: String,
+    pub(crate) sweep: S,
     /// Checks the write privilege without changing a row.
-    pub(crate) probe: String,
-}
-
-/// The parsed [`Templates`] for one table.
-#[derive(Debug)]
-pub(crate) struct TableStatements {
-    exclusive: Statement,
-    shared: Statement,
-    permit: Statement,
-    acquire_existing: Option<Statement>,
-    pub(crate) renew: Statement,
-    pub(crate) linger: Statement,
-    pub(crate) resume: Statement,
-    release: Statement,
-    release_exclusive: Statement,
-    pub(crate) set_intent: Statement,
-    pub(crate) clear_intent: Statement,
-    pub(crate) read: Statement,
-    pub(crate) watch: Statement,
-    pub(crate) rewrite: Statement,
-    pub(crate) sweep: Statement,
-    pub(crate) probe: Statement,
+    pub(crate) probe: S,
 }
 
 const PLACEHOLDERS: [&str; 9] =
@@ -82,22 +64,22 @@ const PLACEHOLDERS: [&str; 9] =
 
 impl TableStatements {
     pub(crate) fn new(dialect: Dialect, table: &TableName) -> Self {
-        let templates = templates(dialect);
         let new = |text: String| {
             Statement::new(dialect, &text.replace("{t}", table.as_str()), &PLACEHOLDERS)
         };
         let write = |text| new(text).on_row_of_key();
-        let evidence = match dialect {
-            Dialect::Postgres => WriteEvidence::AffectedRows,
-            Dialect::MySql => WriteEvidence::InsertId,
+        let (templates, evidence) = match dialect {
+            Dialect::Postgres => (postgres::templates(), WriteEvidence::AffectedRows),
+            Dialect::MySql => (mysql::templates(), WriteEvidence::InsertId),
         };
         let upsert = |text| write(text).confirmed().with_evidence(evidence);
         Self {
             exclusive: upsert(templates.exclusive),
             shared: upsert(templates.shared),
             permit: upsert(templates.permit),
-            acquire_existing: (!templates.acquire_existing.is_empty())
-                .then(|| write(templates.acquire_existing).confirmed().not_idempotent()),
+            acquire_existing: templates
+                .acquire_existing
+                .map(|text| write(text).confirmed().not_idempotent()),
             renew: write(templates.renew).confirmed(),
             linger: write(templates.linger).confirmed().not_idempotent(),
             resume: write(templates.resume).confirmed(),
@@ -124,7 +106,7 @@ impl TableStatements {
 
     /// The faster statement for a key whose row exists, if there is one for this mode.
     pub(crate) fn acquire_existing(&self, mode: Mode) -> Option<&Statement> {
-        self.acquire_existing.as_ref().filter(|_| mode == Mode::Exclusive)
+        if mode == Mode::Exclusive { self.acquire_existing.as_ref() } else { None }
     }
 
     /// The statement that releases a claim of this mode.
@@ -139,11 +121,4 @@ pub(crate) struct BatchClaim {
     pub(crate) key: Key,
     pub(crate) token: String,
     pub(crate) label: String,
-}
-
-fn templates(dialect: Dialect) -> Templates {
-    match dialect {
-        Dialect::Postgres => postgres::templates(),
-        Dialect::MySql => mysql::templates(),
-    }
 }

@@ -120,12 +120,12 @@ pub(crate) fn templates() -> Templates {
             &joined,
             &format!("GREATEST(ends, {ENDS})"),
         ),
-        acquire_existing: format!(
+        acquire_existing: Some(format!(
             "UPDATE `{{t}}` SET since = {NOW}, fence = LAST_INSERT_ID(GREATEST(fence + 1, since)), \
              ends = since + {{ttl}}, mode = 0, claims = CONCAT({{token}}, ' ', LPAD(ends, 16, '0'), ' ', \
              LPAD(since, 16, '0'), ' ', LPAD(fence, 19, '0'), ' ', {{label}}, ';') \
              WHERE {WRITABLE} AND name = {{key}} AND ends <= {NOW}"
-        ),
+        )),
         renew: update_expiry(&format!("GREATEST({old_end}, {new_end})"), &later),
         linger: update_expiry(&new_end, &format!("IF(mode = 0, {NOW} + {{ttl}}, {later})")),
         resume: resume(&format!("IF(mode = 0 AND NOT {has_record}, {NOW} + {{ttl}}, {later})")),

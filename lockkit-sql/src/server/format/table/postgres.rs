@@ -167,7 +167,7 @@ pub(crate) fn templates() -> Templates {
             &joined,
             later,
         ),
-        acquire_existing: String::new(),
+        acquire_existing: None,
         renew: update_expiry(&format!(
             "ends = greatest(t.ends, n.now + {{ttl}}), claims = {}",
             own.replace("{end}", &format!("greatest({old_end}, {new_end})"))

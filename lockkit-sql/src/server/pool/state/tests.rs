@@ -66,7 +66,7 @@ impl Pool {
     }
 
     fn old(&self, conn: u32) -> Option<Idle<u32>> {
-        Some(Idle { conn, opened: LONG_AGO, since: self.now }).filter(|_| conn < 3)
+        if conn < 3 { Some(Idle { conn, opened: LONG_AGO, since: self.now }) } else { None }
     }
 
     fn returned(&mut self, conn: u32, priority: Priority) -> Vec<Action<u32, char>> {

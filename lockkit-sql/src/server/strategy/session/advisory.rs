@@ -12,7 +12,7 @@ use crate::server::error::{Code, SqlError, SqlErrorExt, read_only};
 use crate::server::format::dialect::{Dialect, postgres_is_primary};
 use crate::server::format::raw_name;
 use crate::server::format::session::variant;
-use crate::server::format::statement::Value;
+use crate::server::format::statement::{Value, bind_key};
 
 impl SessionStrategy {
     pub(super) async fn acquire_advisory_lock(
@@ -39,17 +39,14 @@ impl SessionStrategy {
                 }
                 LockTimeout::NoWait if self.client.dialect == Dialect::MySql => {
                     let name = sql.name(claim);
-                    let args = [
-                        ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-                        ("name", Value::Bytes(name.as_bytes())),
-                    ];
+                    let args = [bind_key(&claim.key), ("name", Value::Bytes(name.as_bytes()))];
                     session.run(&self.statements.acquire[0][0], &args).await
                 }
                 LockTimeout::NoWait => {
                     let id = sql.id(claim);
                     let limit = millis(claim.ttl).to_string();
                     let args = [
-                        ("key", Value::Bytes(claim.key.as_str().as_bytes())),
+                        bind_key(&claim.key),
                         ("number", Value::Int(id.number)),
                         ("limit", Value::Ascii(&limit)),
                     ];

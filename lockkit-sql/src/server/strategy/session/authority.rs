@@ -13,7 +13,8 @@ use super::statements::NEEDS_COMMIT;
 use crate::common::strategy::Strategy;
 use crate::server::client::RequestOrder;
 use crate::server::driver::connection::QueryResult;
-use crate::server::format::statement::{Bindings, Value};
+use crate::server::format::session::fence_args;
+use crate::server::format::statement::Bindings;
 use crate::server::pool::Via;
 
 /// Appended to the check of a MySQL renewal, because these settings can change at run time. `SHOW`
@@ -50,13 +51,8 @@ impl SessionStrategy {
         order: &RequestOrder,
         deadline: Deadline,
     ) -> Result<()> {
-        let args = [
-            ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-            // Keeps the intent marker of a waiting writer.
-            ("reads", Value::Int(1)),
-            ("mark", Value::Int(0)),
-            ("server", Value::Int(server)),
-        ];
+        // A reader keeps the intent marker of a waiting writer.
+        let args = fence_args(&claim.key, true, 0, server);
         self.commit_token(session, &args, order, deadline).await.map(drop)
     }
 

@@ -130,8 +130,7 @@ impl Session {
             pinned.conn.settings = SessionSettings::default();
         }
         let used = self.may_hold_lock();
-        let batch = StatementBatch::new(settings.text.clone(), SuccessCondition::Always);
-        let response = self.send(batch).await;
+        let response = self.send(StatementBatch::unconditional(&settings.text)).await;
         self.used = used;
         response?;
         if let State::Idle(pinned) = &mut self.state {
@@ -149,6 +148,14 @@ impl Session {
         batch: StatementBatch,
     ) -> Result<SessionResponse, SqlError> {
         self.request(Request::Text(&batch.text), batch.condition, batch.needs_confirmation).await
+    }
+
+    /// Ends the open transaction, which frees its row locks.
+    ///
+    /// # Cancel safety
+    /// As [`send`](Self::send).
+    pub(super) async fn roll_back(&mut self) -> Result<SessionResponse, SqlError> {
+        self.send(StatementBatch::unconditional("ROLLBACK")).await
     }
 
     /// Like [`send`](Self::send), for one statement that returns a positive number on success.

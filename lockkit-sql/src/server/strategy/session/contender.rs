@@ -10,7 +10,7 @@ use lockkit_core::{
 };
 
 use super::connection::{Session, SessionResponse};
-use super::statements::batch::{StatementBatch, SuccessCondition};
+use super::statements::batch::StatementBatch;
 use super::statements::for_update::LockOwner;
 use super::statements::{LockTimeout, NOT_HELD};
 use super::wait::WaitTask;
@@ -64,7 +64,6 @@ const ABANDONED_POLL: Duration = Duration::from_millis(20);
 
 impl SessionContender {
     pub(super) fn new(strategy: Arc<SessionStrategy>, claim: Claim) -> Self {
-        let order = RequestOrder::new();
         Self {
             _reservation: strategy.client.pool.reserve(),
             strategy,
@@ -72,7 +71,7 @@ impl SessionContender {
             state: State::None,
             session_lease: SharedLease::new(),
             fence: None,
-            order,
+            order: RequestOrder::new(),
             release_sent: false,
             checking: false,
             owner: LockOwner::default(),
@@ -118,10 +117,14 @@ impl SessionContender {
         let mut verified = true;
         self.fence = self.fence.or(acquired.fence);
         if self.strategy.has_tokens && self.fence.is_none() {
-            let lock = (&self.claim, &acquired);
-            let Some(token) =
-                self.strategy.generate_token(session, lock, &self.order, deadline).await?
-            else {
+            let token = self.strategy.generate_token(
+                session,
+                &self.claim,
+                &acquired,
+                &self.order,
+                deadline,
+            );
+            let Some(token) = token.await? else {
                 self.disconnect();
                 return Ok(busy(Wake::never()));
             };
@@ -201,8 +204,7 @@ impl SessionContender {
             return;
         }
         // Unlike the protocols' own pings, a statement is never answered by a proxy.
-        let response =
-            session.send(StatementBatch::new("SELECT 1", SuccessCondition::Always)).await;
+        let response = session.send(StatementBatch::unconditional("SELECT 1")).await;
         if let Err(error) = response
             && (session.is_closed() || has_aborted(&error))
         {

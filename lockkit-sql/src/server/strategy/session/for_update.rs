@@ -10,14 +10,15 @@ use lockkit_core::{Claim, Error, Mode, Result};
 use super::connection::{Session, SessionResponse};
 use super::pooled::relocked;
 use super::statements::LockTimeout;
-use super::statements::batch::{StatementBatch, SuccessCondition};
-use super::statements::for_update::{ForUpdateSql, LockOwner, permit_limit};
-use super::statements::row_setup::LockFailure;
+use super::statements::for_update::failure::LockFailure;
+use super::statements::for_update::{
+    ForUpdateSql, LockOwner, check_mode, is_prepared, permit_limit,
+};
 use super::{AcquiredLock, MAX_ROUNDS, SessionStrategy};
 use crate::common::strategy::Strategy;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::statement::{Bindings, Statement, Value};
+use crate::server::format::statement::{Bindings, Statement, Value, bind_key};
 
 const MAX_SETUP_WAIT: Duration = Duration::from_millis(500);
 
@@ -30,36 +31,40 @@ const SETUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 impl SessionStrategy {
     pub(super) async fn acquire_row_lock(
         &self,
-        sql: &ForUpdateSql,
+        sql: &dyn ForUpdateSql,
         session: &mut Session,
         claim: &Claim,
         wait: LockTimeout,
     ) -> Result<Option<AcquiredLock>> {
+        check_mode(claim.mode)?;
+
         let mut rounds = 0;
         let mut since = None;
         let mut was_held = false;
         while rounds < MAX_ROUNDS {
             rounds += 1;
-            let mut response = self.send_lock_query(sql, session, claim, wait).await?;
+            let mut response = self.send_lock_query(sql, session, claim, wait).await;
             if let Ok(locked @ SessionResponse { succeeded: true, .. }) = &response {
-                let mark = sql.mark(claim, wait, &locked.result);
+                // In MySQL, only the prepared query reads the previous token.
+                let has_mark = self.client.dialect == Dialect::Postgres || is_prepared(claim, wait);
+                let mark = if has_mark { locked.result.number() } else { 0 };
                 let owner = LockOwner::read(locked.result.rows.first())?;
                 let acquired = AcquiredLock { sent: locked.sent, fence: None, mark, owner };
                 if !session.is_pooled() {
                     return Ok(Some(acquired));
                 }
-                response = self.commit_and_relock(sql, session, (claim, &acquired)).await?;
+                response = self.commit_and_relock(session, claim, &acquired).await;
             }
             let failure = match response {
                 Ok(response) if response.succeeded => return relocked(&response).map(Some),
                 Err(error) if error.code == Some(Code::MissingTable) => {
-                    session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
+                    session.roll_back().await?;
                     // Creates the table, or the sequence if only that is missing.
                     self.probe(self.client.background_deadline()).await?;
                     LockFailure::MissingGate
                 }
                 Err(error) if !error.is_transient() => return Err(error.into()),
-                _ => ForUpdateSql::failure(claim, &session.send(sql.undo(claim)).await?.result)?,
+                _ => LockFailure::read(claim.mode, &session.send(sql.undo(claim)).await?.result)?,
             };
             let elapsed = since.get_or_insert_with(Instant::now).elapsed();
             let may_retry = elapsed < self.setup_wait(claim);
@@ -73,7 +78,9 @@ impl SessionStrategy {
                     return Ok(None);
                 }
                 LockFailure::NeverGranted if may_retry => {}
-                LockFailure::Sweepable if is_being_swept(sql, session, claim).await? => {
+                LockFailure::Sweepable
+                    if session.send(sql.detect_sweep(claim)).await?.succeeded =>
+                {
                     check_blocked(elapsed)?;
                 }
                 LockFailure::Held | LockFailure::NeverGranted | LockFailure::Sweepable => {
@@ -111,21 +118,20 @@ impl SessionStrategy {
 
     async fn send_lock_query(
         &self,
-        sql: &ForUpdateSql,
+        sql: &dyn ForUpdateSql,
         session: &mut Session,
         claim: &Claim,
         wait: LockTimeout,
-    ) -> Result<Result<SessionResponse, SqlError>> {
+    ) -> Result<SessionResponse, SqlError> {
         // Session settings cannot be used behind a pooler.
         let pooled = session.is_pooled();
-        if !pooled && let Err(error) = session.configure(&sql.settings(claim)).await {
-            return Ok(Err(error));
+        if !pooled {
+            session.configure(&sql.settings(claim)).await?;
         }
-        if self.client.dialect == Dialect::MySql && ForUpdateSql::is_prepared(claim, wait) {
-            let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
-            return Ok(session.run(&self.statements.lock_gate, &args).await);
+        if self.client.dialect == Dialect::MySql && is_prepared(claim, wait) {
+            return session.run(&self.statements.lock_gate, &[bind_key(&claim.key)]).await;
         }
-        Ok(session.send(sql.acquire(claim, wait, pooled)?).await)
+        session.send(sql.acquire(claim, wait, pooled)).await
     }
 
     /// Blocks new readers with an intent marker, if they could otherwise starve `claim`.
@@ -134,11 +140,10 @@ impl SessionStrategy {
             && self.strategy == Strategy::ForUpdate
             && claim.mode == Mode::Exclusive
         {
-            let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
-            let client = &self.client;
-            let set_intent = &self.statements.set_intent;
+            let args = [bind_key(&claim.key)];
+            let deadline = self.client.background_deadline();
             // Best effort: without the marker, the writer only waits longer.
-            let _ = client.execute(set_intent, &args, self.client.background_deadline()).await;
+            let _ = self.client.execute(&self.statements.set_intent, &args, deadline).await;
         }
     }
 
@@ -146,33 +151,31 @@ impl SessionStrategy {
     /// The row starts with the claim's permit limit, because concurrent permits would conflict if
     /// each tried to set it afterwards.
     async fn create_gate(&self, claim: &Claim) -> Result<bool> {
-        let key = Value::Bytes(claim.key.as_str().as_bytes());
-        let args = [("key", key), ("permit_limit", Value::Int(permit_limit(claim.mode)?))];
+        let args = [bind_key(&claim.key), ("permit_limit", Value::Int(permit_limit(claim.mode)))];
         Ok(self.execute_once(&self.statements.create_gate, &args).await?.is_some())
     }
 
     /// Creates the missing slots. Returns `false` if another transaction prevents that.
     async fn create_slots(
         &self,
-        sql: &ForUpdateSql,
+        sql: &dyn ForUpdateSql,
         session: &mut Session,
         claim: &Claim,
     ) -> Result<bool> {
-        match session.send(sql.create_slots(claim)?).await {
+        match session.send(sql.create_slots(claim)).await {
             Ok(_) => return Ok(true),
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }
         if self.client.dialect == Dialect::MySql {
-            session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
+            session.roll_back().await?;
         }
         Ok(false)
     }
 
     /// Stores the claim's permit limit in the gate row. Returns `false` if the row is locked.
     async fn set_permit_limit(&self, claim: &Claim) -> Result<bool> {
-        let key = Value::Bytes(claim.key.as_str().as_bytes());
-        let args = [("key", key), ("permit_limit", Value::Int(permit_limit(claim.mode)?))];
+        let args = [bind_key(&claim.key), ("permit_limit", Value::Int(permit_limit(claim.mode)))];
         if self.is_locked(claim.key.as_str().as_bytes(), 1).await? {
             return Ok(false);
         }
@@ -197,10 +200,6 @@ impl SessionStrategy {
             Err(error) => Err(error.into()),
         }
     }
-}
-
-async fn is_being_swept(sql: &ForUpdateSql, session: &mut Session, claim: &Claim) -> Result<bool> {
-    Ok(session.send(sql.detect_sweep(claim)?).await?.succeeded)
 }
 
 /// Ends the retries with an error rather than with "busy", because no claim holds the key.

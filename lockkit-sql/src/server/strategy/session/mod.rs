@@ -32,7 +32,7 @@ use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
 use self::ping::{PingedContender, Pinger};
 use self::session_pooler::SessionPooler;
-use self::statements::for_update::LockOwner;
+use self::statements::for_update::{LockOwner, postgres};
 use self::statements::{LockStatements, LockTimeout};
 use super::LockStrategy;
 use crate::common::strategy::Strategy;
@@ -41,7 +41,7 @@ use crate::server::client::{Client, RequestOrder};
 use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::session::{SessionStatements, variant};
+use crate::server::format::session::{SessionStatements, fence_args, variant};
 use crate::server::format::statement::{Bindings, Statement, Value};
 use crate::server::pool::{Limits, Pool, PooledConnection, Via};
 
@@ -94,14 +94,11 @@ pub(crate) struct SessionStrategy {
 impl SessionStrategy {
     pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, table: &TableName) -> Self {
         let strategy = options.strategy;
-        let pool_size = options.pool;
-        let pooler = SessionPooler::new(options.session_pooler);
-        let limits = Limits { shared: pool_size, reserved: 0, pins: true };
+        let limits = Limits { shared: options.pool, reserved: 0, pins: true };
         let sessions = Pool::new(Arc::clone(&client.connector), limits);
         sessions.set_as_claim_pool();
         let sql = LockStatements::new(client.dialect, options, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table, options.fences);
-        let (warmed_up, checks_arrive, waits_quietly) = Default::default();
         Self {
             client,
             sessions,
@@ -109,10 +106,10 @@ impl SessionStrategy {
             has_tokens: options.fences,
             sql,
             statements,
-            warmed_up,
-            checks_arrive,
-            waits_quietly,
-            pooler,
+            warmed_up: AtomicBool::new(false),
+            checks_arrive: AtomicBool::new(false),
+            waits_quietly: OnceLock::new(),
+            pooler: SessionPooler::new(options.session_pooler),
             pinger: Pinger::default(),
         }
     }
@@ -151,7 +148,7 @@ impl SessionStrategy {
     ) -> Result<Option<AcquiredLock>> {
         match &self.sql {
             LockStatements::ForUpdate(sql) => {
-                self.acquire_row_lock(sql, session, claim, wait).await
+                self.acquire_row_lock(&**sql, session, claim, wait).await
             }
             LockStatements::Advisory(sql) => {
                 self.acquire_advisory_lock(sql, session, claim, wait).await
@@ -173,8 +170,7 @@ impl SessionStrategy {
     }
 
     async fn probe(&self, deadline: Deadline) -> Result<()> {
-        let client = &self.client;
-        client.execute(&self.statements.probe, &[], deadline).await?;
+        self.client.execute(&self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 
@@ -186,19 +182,16 @@ impl SessionStrategy {
     async fn generate_token(
         self: &Arc<Self>,
         session: &mut Session,
-        (claim, acquired): (&Claim, &AcquiredLock),
+        claim: &Claim,
+        acquired: &AcquiredLock,
         order: &RequestOrder,
         deadline: Deadline,
     ) -> Result<Option<GeneratedToken>> {
         let is_row_lock = self.strategy == Strategy::ForUpdate;
         let mut mark = acquired.mark;
         loop {
-            let args = [
-                ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-                ("reads", Value::Int(i64::from(claim.mode == Mode::Shared))),
-                ("mark", Value::Int(mark)),
-                ("server", Value::Int(acquired.owner.server)),
-            ];
+            let args =
+                fence_args(&claim.key, claim.mode == Mode::Shared, mark, acquired.owner.server);
             let number = self.commit_token(session, &args, order, deadline).await?.number();
             if number != 0 || mark == 0 {
                 let verified = mark != 0 || !is_row_lock;
@@ -223,9 +216,10 @@ impl SessionStrategy {
         claim: &Claim,
     ) -> Result<SessionResponse, SqlError> {
         match &self.sql {
-            LockStatements::ForUpdate(sql) => {
-                session.send(sql.release(claim, session.is_pooled())).await
+            LockStatements::ForUpdate(_) if session.is_pooled() => {
+                session.send(postgres::release_pooled(claim)).await
             }
+            LockStatements::ForUpdate(_) => session.roll_back().await,
             LockStatements::Advisory(sql) => {
                 let id = sql.id(claim);
                 let release = variant(&self.statements.release, claim.mode, id);

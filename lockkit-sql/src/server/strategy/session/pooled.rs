@@ -11,11 +11,11 @@ use lockkit_core::support::jitter;
 use lockkit_core::{Claim, Mode, Result};
 
 use super::connection::{Session, SessionResponse};
-use super::statements::for_update::{ForUpdateSql, LockOwner};
-use super::statements::{LockStatements, LockTimeout};
+use super::statements::LockTimeout;
+use super::statements::for_update::{LockOwner, postgres};
 use super::{AcquiredLock, SessionStrategy, read_fence};
 use crate::server::error::{SqlError, malformed};
-use crate::server::format::statement::Value;
+use crate::server::format::session::fence_args;
 
 /// The mean poll interval while the key changes holders. Each client pauses only briefly to let
 /// others acquire the key, so a slower waiter would starve.
@@ -39,17 +39,14 @@ impl SessionStrategy {
     /// The request stays in flight on `session`.
     pub(super) async fn commit_and_relock(
         &self,
-        sql: &ForUpdateSql,
         session: &mut Session,
-        (claim, acquired): (&Claim, &AcquiredLock),
-    ) -> Result<Result<SessionResponse, SqlError>> {
-        let generate_token = self.statements.fence.with_literals(&[
-            ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-            ("reads", Value::Int(i64::from(claim.mode == Mode::Shared))),
-            ("mark", Value::Int(acquired.mark)),
-            ("server", Value::Int(acquired.owner.server)),
-        ]);
-        Ok(session.send(sql.commit_and_relock(claim, &generate_token.0)?).await)
+        claim: &Claim,
+        acquired: &AcquiredLock,
+    ) -> Result<SessionResponse, SqlError> {
+        let reads = claim.mode == Mode::Shared;
+        let args = fence_args(&claim.key, reads, acquired.mark, acquired.owner.server);
+        let generate = self.statements.fence.with_literals(&args).0;
+        session.send(postgres::relock(self.client.connector.table(), claim, &generate)).await
     }
 }
 
@@ -90,6 +87,7 @@ impl Poller {
         slice: Duration,
         stopped: &AtomicBool,
     ) -> Result<Option<AcquiredLock>> {
+        let table = strategy.client.connector.table();
         let end = Instant::now() + slice;
         while Instant::now() < end && !stopped.load(Ordering::Acquire) {
             let start = Instant::now();
@@ -98,9 +96,8 @@ impl Poller {
             }
             let min = start.elapsed() * POLL_SPACING;
             if self.adjusted_at.elapsed() >= ADJUST_INTERVAL
-                && let LockStatements::ForUpdate(sql) = &strategy.sql
                 // The next poll reports any error.
-                && let Ok(response) = session.send(sql.last_token(&claim.key)).await
+                && let Ok(response) = session.send(postgres::last_token(table, &claim.key)).await
             {
                 self.adjust(response.result.number());
             }

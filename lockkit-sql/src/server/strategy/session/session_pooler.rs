@@ -77,7 +77,7 @@ impl SessionStrategy {
             ));
         }
         let Reservation { reserve, guard } = Reservation::new();
-        let response = session.send(StatementBatch::new(reserve, SuccessCondition::Always)).await;
+        let response = session.send(StatementBatch::unconditional(reserve)).await;
         check_unused(response.map(|response| response.result))?;
         session.set_guard(guard);
         // A cancelled test is not repeated, because it might never fit into the caller's timeout.

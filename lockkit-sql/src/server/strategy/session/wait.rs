@@ -119,7 +119,10 @@ async fn wait(
 ) -> Result<Option<LockedSession>> {
     // A server that dies during a request never responds.
     let limit = slice + RESPONSE_GRACE.max(claim.ttl / 6);
-    if let Some(barrier) = BarrierSql::new(&strategy.sql, claim, Mode::Shared) {
+    let barrier = BarrierSql::new(&strategy.client, &strategy.sql, claim);
+    if claim.mode == Mode::Shared
+        && let Some(barrier) = &barrier
+    {
         while !stopped.load(Ordering::Acquire)
             && !within(limit, session.send(barrier.check())).await?.succeeded
         {
@@ -128,7 +131,6 @@ async fn wait(
     }
 
     let mut poller = session.is_pooled().then(Poller::new);
-    let barrier = BarrierSql::new(&strategy.sql, claim, Mode::Exclusive);
     let mut has_closed_barrier = false;
     let mut acquired = None;
     while !stopped.load(Ordering::Acquire) {
@@ -147,7 +149,10 @@ async fn wait(
         }
 
         strategy.set_intent(claim).await;
-        if !has_closed_barrier && let Some(barrier) = &barrier {
+        if claim.mode == Mode::Exclusive
+            && !has_closed_barrier
+            && let Some(barrier) = &barrier
+        {
             has_closed_barrier = within(limit, close(barrier, &mut session)).await?;
         }
         let took = start.elapsed();

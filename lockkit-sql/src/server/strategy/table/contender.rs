@@ -12,6 +12,7 @@ use lockkit_core::{
 use super::TableStrategy;
 use super::batch::{BatchMember, ExclusiveBatch, Settled};
 use super::row::KeyRow;
+use crate::common::snapshot::MAX_ROUNDS;
 use crate::common::table::INTENT_TTL;
 use crate::server::client::Response;
 use crate::server::driver::connection::QueryResult;
@@ -22,10 +23,6 @@ use crate::server::format::table::BatchClaim;
 use crate::server::pool::Via;
 use crate::server::strategy::for_read;
 use crate::server::strategy::row_claim::RowClaim;
-
-/// How many times an acquire attempt retries when its write is refused but the next read shows the
-/// key as free.
-const MAX_ROUNDS: u32 = 3;
 
 /// A grant whose response takes longer than this is repeated. A new row's fencing token is
 /// generated before the insert. That token is only known to be the highest if no other claim's row
@@ -111,8 +108,10 @@ impl TableContender {
         let mode = self.stored.claim.mode;
         let is_new = first && !self.stored.outcome.needs_release() && !self.may_have_intent;
         let acquire_existing = table.statements.acquire_existing(mode);
-        let statement = acquire_existing.filter(|_| is_new && table.recent.contains(key));
-        let statement = statement.unwrap_or_else(|| table.statements.acquire(mode));
+        let statement = match acquire_existing {
+            Some(faster) if is_new && table.recent.contains(key) => faster,
+            _ => table.statements.acquire(mode),
+        };
         let Some(grant) = self.send_grant(statement, deadline).await? else {
             return Ok(None);
         };
@@ -171,6 +170,7 @@ impl TableContender {
         deadline: Deadline,
     ) -> Result<Attempt> {
         let table = Arc::clone(&self.table);
+        let mode = self.stored.claim.mode;
         let mut wake = None;
         let mut rounds = 0;
         loop {
@@ -189,23 +189,15 @@ impl TableContender {
             rounds += 1;
             if let Some(row) = &row {
                 let snapshot = row.snapshot();
-                if snapshot.blocks(&self.stored.claim.key, self.stored.claim.mode)?
-                    || rounds > MAX_ROUNDS
-                {
-                    if stage != Stage::Try
-                        && self.stored.claim.mode == Mode::Exclusive
-                        && snapshot.has_readers()
-                    {
+                if snapshot.blocks(&self.stored.claim.key, mode)? || rounds > MAX_ROUNDS {
+                    if snapshot.needs_intent(stage, mode) {
                         self.set_intent(row, deadline).await;
                     }
                     if let (Stage::Wait, Some(state)) = (stage, row.state) {
                         wake = Some(table.long_poll.subscribe(&self.stored.claim.key, state));
                     }
-                    return Ok(Attempt::Busy {
-                        wake: wake.unwrap_or_else(Wake::never).reliable_if(notifies),
-                        holder: snapshot.holder(),
-                        free_in: snapshot.free_in(self.stored.claim.mode),
-                    });
+                    let wake = wake.unwrap_or_else(Wake::never).reliable_if(notifies);
+                    return Ok(snapshot.busy(mode, wake));
                 }
                 if let Some(pruned) = row.pruned() {
                     table.rewrite(&self.stored.claim.key, row, &pruned, deadline).await?;

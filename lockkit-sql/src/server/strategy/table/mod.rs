@@ -33,7 +33,7 @@ use crate::server::client::Client;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::long_poll::TABLE_STATE;
-use crate::server::format::statement::{Statement, Value};
+use crate::server::format::statement::{Statement, Value, bind_key};
 use crate::server::format::table::TableStatements;
 use crate::server::format::table::mysql::delete_expired;
 use crate::server::long_poll::LongPoll;
@@ -48,7 +48,6 @@ const WATCH_TTL: Duration = Duration::from_secs(60);
 
 pub(crate) struct TableStrategy {
     client: Arc<Client>,
-    name: String,
     statements: TableStatements,
     batcher: Arc<Batcher<ExclusiveBatch>>,
     renewals: RenewalBatcher<BatchRenewer>,
@@ -66,9 +65,8 @@ impl TableStrategy {
             batcher: core.batcher(batch),
             statements: TableStatements::new(client.dialect, table),
             renewals: core.renewal_batcher(renewer),
-            long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),
+            long_poll: LongPoll::new(Arc::clone(&client.connector), TABLE_STATE),
             client,
-            name: table.as_str().to_owned(),
             notifier: Notifier::new(table.as_str()),
             recent: RecentKeys::new(RETENTION),
         }
@@ -81,10 +79,7 @@ impl TableStrategy {
     /// Reads the row for a waiter, and requests release notifications if the key is held.
     async fn watch(&self, key: &Key, deadline: Deadline) -> Result<Option<KeyRow>> {
         let row = self.read(key, deadline).await?;
-        if self.client.dialect == Dialect::Postgres
-            && self.notifier.is_up()
-            && row.as_ref().is_some_and(|row| row.needs_watch(WATCH_TTL / 2))
-        {
+        if self.notifier.is_up() && row.as_ref().is_some_and(|row| row.needs_watch(WATCH_TTL / 2)) {
             return self.query_row(&self.statements.watch, key, WATCH_TTL, deadline).await;
         }
         Ok(row)
@@ -98,7 +93,7 @@ impl TableStrategy {
         deadline: Deadline,
     ) -> Result<Option<KeyRow>> {
         let time = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
-        let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("ttl", Value::Int(time))];
+        let args = [bind_key(key), ("ttl", Value::Int(time))];
         let response = self.client.execute(statement, &args, deadline).await?;
         response.result.rows.first().map(KeyRow::read).transpose().map_err(malformed)
     }
@@ -113,7 +108,7 @@ impl TableStrategy {
         deadline: Deadline,
     ) -> Result<bool> {
         let args = [
-            ("key", Value::Bytes(key.as_str().as_bytes())),
+            bind_key(key),
             ("old", Value::Ascii(&expected.claims)),
             ("claims", Value::Ascii(&new.claims)),
             ("ends", Value::Int(new.ends)),
@@ -156,7 +151,7 @@ impl TableStrategy {
                 if names.is_empty() {
                     return Ok(0);
                 }
-                let delete = delete_expired(&self.name, &names, time);
+                let delete = delete_expired(client.connector.table().as_str(), &names, time);
                 Ok(client.execute_once(&delete, &[], deadline).await?.result.affected)
             }
         }

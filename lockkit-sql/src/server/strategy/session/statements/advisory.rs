@@ -56,7 +56,7 @@ impl AdvisorySql {
             Dialect::Postgres => {
                 let mut lock = self.call("try_advisory_lock", claim);
                 if claim.mode == Mode::Shared {
-                    lock = format!("CASE WHEN {} THEN {lock} END", self.barrier(claim).is_open());
+                    lock = format!("CASE WHEN {} THEN {lock} END", self.barrier(claim).is_open);
                 }
                 limit_idle_time_if(&lock, claim.ttl)
             }
@@ -116,8 +116,7 @@ impl AdvisorySql {
         if self.dialect == Dialect::MySql {
             return self.undo();
         }
-        let text = format!("SELECT {}", self.unlock_if_held(claim));
-        StatementBatch::new(text, SuccessCondition::Always)
+        StatementBatch::unconditional(format!("SELECT {}", self.unlock_if_held(claim)))
     }
 
     /// The part of a PostgreSQL query after `SELECT`. Unlocking a lock that is not held logs a warning.
@@ -141,7 +140,7 @@ impl AdvisorySql {
             }
             Dialect::MySql => "DO RELEASE_ALL_LOCKS()",
         };
-        StatementBatch::new(text, SuccessCondition::Always)
+        StatementBatch::unconditional(text)
     }
 
     /// Checks that the session still holds the lock.

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Claim, Mode};
+use lockkit_core::Claim;
 
 use super::LockStatements;
 use super::advisory::limit_idle_time_if;
 use super::batch::{StatementBatch, SuccessCondition};
+use crate::server::client::Client;
+use crate::server::format::advisory_key;
 use crate::server::format::barrier::Barrier;
 use crate::server::format::dialect::Dialect;
 
@@ -17,13 +19,12 @@ pub(crate) struct BarrierSql {
 }
 
 impl BarrierSql {
-    /// Returns `None` if `claim` has another `mode`, or its strategy needs no barrier.
-    pub(crate) fn new(sql: &LockStatements, claim: &Claim, mode: Mode) -> Option<Self> {
-        let barrier = match sql {
-            _ if claim.mode != mode => return None,
-            LockStatements::Advisory(sql) if sql.dialect == Dialect::Postgres => sql.barrier(claim),
-            LockStatements::ForUpdate(sql) if sql.dialect == Dialect::MySql => {
-                sql.barrier(&claim.key)
+    /// Returns `None` if the strategy needs no barrier.
+    pub(crate) fn new(client: &Client, sql: &LockStatements, claim: &Claim) -> Option<Self> {
+        let barrier = match (sql, client.dialect) {
+            (LockStatements::Advisory(sql), Dialect::Postgres) => sql.barrier(claim),
+            (LockStatements::ForUpdate(_), Dialect::MySql) => {
+                Barrier::mysql(advisory_key::number(client.connector.table(), &claim.key))
             }
             _ => return None,
         };
@@ -33,8 +34,8 @@ impl BarrierSql {
     /// Succeeds if the barrier is open.
     pub(crate) fn check(&self) -> StatementBatch {
         let text = match self.barrier.dialect {
-            Dialect::Postgres => format!("SELECT ({})::int::bigint", self.barrier.is_open()),
-            Dialect::MySql => format!("SELECT {}", self.barrier.is_open()),
+            Dialect::Postgres => format!("SELECT ({})::int::bigint", self.barrier.is_open),
+            Dialect::MySql => format!("SELECT {}", self.barrier.is_open),
         };
         StatementBatch::new(text, SuccessCondition::Positive)
     }
@@ -43,18 +44,18 @@ impl BarrierSql {
     /// which in MySQL is a setting of the session.
     pub(crate) fn close(&self) -> StatementBatch {
         let text = match self.barrier.dialect {
-            Dialect::Postgres => limit_idle_time_if(&self.barrier.close(), self.ttl),
-            Dialect::MySql => format!("SELECT {}", self.barrier.close()),
+            Dialect::Postgres => limit_idle_time_if(&self.barrier.close, self.ttl),
+            Dialect::MySql => format!("SELECT {}", self.barrier.close),
         };
         StatementBatch::new(text, SuccessCondition::Positive)
     }
 
     /// Undoes [`close`](Self::close). A session that `holds_key` keeps its idle timeout.
     pub(crate) fn reopen(&self, holds_key: bool) -> StatementBatch {
-        let mut text = format!("SELECT {}", self.barrier.reopen());
+        let mut text = format!("SELECT {}", self.barrier.reopen);
         if self.barrier.dialect == Dialect::Postgres && !holds_key {
             text += ", set_config('idle_session_timeout', '0', false)";
         }
-        StatementBatch::new(text, SuccessCondition::Always)
+        StatementBatch::unconditional(text)
     }
 }

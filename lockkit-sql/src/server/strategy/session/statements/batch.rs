@@ -29,6 +29,11 @@ impl StatementBatch {
         Self { text: text.into(), condition, needs_confirmation: false }
     }
 
+    /// A batch that succeeds unless it returns an error.
+    pub(crate) fn unconditional(text: impl Into<String>) -> Self {
+        Self::new(text, SuccessCondition::Always)
+    }
+
     /// See [`Statement::confirmed`](crate::server::format::statement::Statement::confirmed).
     pub(crate) fn confirmed(self) -> Self {
         Self { needs_confirmation: true, ..self }

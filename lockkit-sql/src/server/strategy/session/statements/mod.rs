@@ -4,9 +4,7 @@ pub(crate) mod advisory;
 pub(crate) mod barrier;
 pub(crate) mod batch;
 pub(crate) mod for_update;
-mod pooled;
 pub(crate) mod quiet;
-pub(crate) mod row_setup;
 
 use std::time::Duration;
 
@@ -14,6 +12,8 @@ use lockkit_core::Claim;
 
 use self::advisory::AdvisorySql;
 use self::batch::{StatementBatch, SuccessCondition};
+use self::for_update::mysql::MySqlRowLocks;
+use self::for_update::postgres::PostgresRowLocks;
 use self::for_update::{ForUpdateSql, LockOwner};
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
@@ -39,17 +39,18 @@ pub(crate) enum LockTimeout {
 /// The SQL builder of either strategy.
 #[derive(Debug)]
 pub(crate) enum LockStatements {
-    ForUpdate(ForUpdateSql),
+    ForUpdate(Box<dyn ForUpdateSql>),
     Advisory(AdvisorySql),
 }
 
 impl LockStatements {
     pub(crate) fn new(dialect: Dialect, options: &SqlOptions, table: TableName) -> Self {
-        match options.strategy {
-            Strategy::Advisory => {
+        match (options.strategy, dialect) {
+            (Strategy::Advisory, _) => {
                 Self::Advisory(AdvisorySql { dialect, table, names: options.names })
             }
-            _ => Self::ForUpdate(ForUpdateSql { dialect, table }),
+            (_, Dialect::Postgres) => Self::ForUpdate(Box::new(PostgresRowLocks(table))),
+            (_, Dialect::MySql) => Self::ForUpdate(Box::new(MySqlRowLocks(table))),
         }
     }
 
@@ -89,17 +90,6 @@ pub(crate) fn check_held(dialect: Dialect, held: &str) -> StatementBatch {
         }
     };
     StatementBatch::new(text, SuccessCondition::Positive)
-}
-
-/// Limits a PostgreSQL statement to `timeout`, and then removes the limit so that it cannot abort
-/// the transaction during a renewal. `lock_timeout` would not work: it restarts for each reader
-/// that a writer waits for.
-fn with_timeout(statement: &str, timeout: Duration) -> String {
-    format!(
-        "SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = {}; {statement}; \
-         SET LOCAL statement_timeout = 0",
-        millis(timeout)
-    )
 }
 
 /// Converts a TTL to a PostgreSQL timeout: milliseconds, up to about 24 days.

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Outcome};
 use lockkit_core::{BootInstant, Deadline};
 
-use self::mysql::MySqlBatch;
 use self::postgres::PostgresBatch;
 use super::row::KeyRow;
 use crate::common::table::TableName;
@@ -67,14 +66,14 @@ pub(super) struct ExclusiveBatch {
 
 enum Sender {
     Postgres(Box<PostgresBatch>),
-    MySql(MySqlBatch),
+    MySql,
 }
 
 impl ExclusiveBatch {
     pub(super) fn new(client: Arc<Client>, table: &TableName) -> Self {
         let sender = match client.dialect {
             Dialect::Postgres => Sender::Postgres(Box::new(PostgresBatch::new(table))),
-            Dialect::MySql => Sender::MySql(MySqlBatch::new(table)),
+            Dialect::MySql => Sender::MySql,
         };
         Self { client, sender }
     }
@@ -108,7 +107,7 @@ impl Batch for ExclusiveBatch {
         claims.dedup_by_key(|claim| claim.key.as_str());
         let Response { result, sent, is_repeat } = match &self.sender {
             Sender::Postgres(batch) => batch.send(&self.client, write, &claims, deadline).await?,
-            Sender::MySql(batch) => batch.send(&self.client, write, &claims, deadline).await?,
+            Sender::MySql => mysql::send(&self.client, write, &claims, deadline).await?,
         };
 
         let unknown = |error| SqlError::from_error(&malformed(error), Outcome::Unknown);
