@@ -150,7 +150,7 @@ pub use crate::traces::Traces;
 /// # async fn main() -> lockkit::Result<()> {
 /// let lock = lockkit::Memory::new();
 /// let _guard = lock.acquire("report").await?; // from `LockExt`
-/// assert!(lock.inspect(&"report".parse()?).await?.is_some()); // from `DistributedLock`
+/// assert!(lock.inspect("report").await?.is_some()); // from `DistributedLock`
 /// # Ok(())
 /// # }
 /// ```
@@ -171,10 +171,10 @@ pub mod backend {
     pub use crate::connect::registry::register;
 
     pub use lockkit_core::{
-        Admin, AdminOps, Attempt, Bare, Bell, Claim, ClaimOps, ClockSample, Contender, Core,
-        Deadline, Descriptor, Lease, Member, OperationCounter, PerRuntime, Prefix, Priority,
-        Released, Renewal, Resumption, Server, SharedLease, Stage, Wake, Watched, encoding,
-        listing, on_background_runtime, until_handed_off, url,
+        Admin, AdminOps, Administrator, Attempt, Baseline, Bell, Claim, ClaimOps, ClockSample,
+        Contender, Core, Deadline, Descriptor, Lease, Member, OperationCounter, PerRuntime, Prefix,
+        Priority, Released, Renewal, Resumption, Server, SharedLease, Stage, Wake, Watched,
+        encoding, listing, on_background_runtime, until_handed_off, url,
     };
 }
 

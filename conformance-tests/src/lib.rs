@@ -76,6 +76,7 @@
 //   servers/       real servers and the fault proxy
 //   util/          temporary directories, stall detection, latency bounds, process isolation
 pub mod cases;
+pub mod faulty;
 mod fixture;
 pub mod histories;
 pub mod measure;

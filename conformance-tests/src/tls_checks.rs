@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Renewal, Stage};
+use lockkit_core::{Attempt, Claim, Deadline, DistributedLock, Key, Mode, Renewal, Stage};
 
 use crate::servers::{Certificates, Disconnect, Framing, Proxy};
 
@@ -72,9 +72,9 @@ pub async fn check_tls_files<L: DistributedLock>(
         let claim = Claim::new(Key::new(key).expect("a valid key"), Mode::Exclusive, LIMIT);
         let mut holder = lock.contend(claim);
         let renewed = lock.core().run(async move {
-            let attempt = holder.attempt(Stage::Try, LIMIT).await?;
+            let attempt = holder.attempt(Stage::Try, Deadline::after(LIMIT)).await?;
             assert!(matches!(attempt, Attempt::Granted { .. }));
-            holder.renew(LIMIT).await
+            holder.renew(Deadline::after(LIMIT)).await
         });
         let renewed = tokio::time::timeout(LIMIT, renewed).await;
         assert!(

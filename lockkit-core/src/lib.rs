@@ -20,11 +20,11 @@
 //   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
 //   fencing   the statements with which a resource checks fencing tokens
 //   ext       `LockExt` and its recipes
-//   api       `DistributedLock`, `Core`, futures, guards, `ClaimOps`, `AdminOps`
+//   api       `DistributedLock`, `Core`, futures, guards, `AdminOps`
 //   driver    runs each claim's state machine: requests, local queue, re-entrancy
 //   events    delivery to subscribers and streams
 //   runtime   background threads and timers
-//   backend   `Contender`, `Admin`, leases, notifications, URLs, credentials
+//   backend   `ClaimOps`, leases, notifications, URLs, credentials
 //   machine   the claim life cycle and the admission policy, as pure state machines
 //   types     plain data
 //   util      mutex, backoff, redaction
@@ -49,11 +49,11 @@ mod types;
 mod util;
 
 pub use crate::api::{
-    Acquire, AdminOps, Bare, ClaimOps, Core, Descriptor, DistributedLock, Guard, Guards,
-    Interrupted, Require, TryAcquire,
+    Acquire, Admin, AdminOps, Administrator, Baseline, Core, Descriptor, DistributedLock, Guard,
+    Guards, Interrupted, Require, TryAcquire,
 };
 pub use crate::backend::{
-    Admin, Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
+    Attempt, Bell, Claim, ClaimOps, Contender, Credentials, CredentialsError, CredentialsProvider,
     Deadline, FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, Watched,
     url,
 };

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{read_watermarks, rejected};
+use lockkit_core::support::rejected;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
-    DistributedLock, Failover, Fencing, Key, LeaseKind, Names, Prefix, Result, Settings,
+    Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
+    Failover, Fencing, LeaseKind, Names, Prefix, Result, Settings,
 };
 
-use crate::admin::baseline;
 use crate::client::{Connector, Endpoint};
 use crate::config::{self, Config, EtcdOptions};
 use crate::contender::EtcdContender;
@@ -101,20 +100,12 @@ impl DistributedLock for EtcdLock {
         self.shared.warn_if_encoded(&claim.key);
         match self.shared.keys(&claim.key) {
             Ok(keys) => EtcdContender::new(Arc::clone(&self.shared), claim, keys).into_contender(),
-            Err(error) => rejected(&error),
+            Err(error) => rejected(claim, &error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         Some(Arc::clone(&self.shared).into_admin(self.core()))
-    }
-
-    fn bare(&self, key: Key) -> Bare {
-        baseline::cycle(&self.shared, &key)
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

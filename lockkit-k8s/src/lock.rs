@@ -8,11 +8,10 @@ use async_trait::async_trait;
 use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
-    DistributedLock, Failover, Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
+    Failover, Fencing, LeaseKind, Result, Settings,
 };
 
-use crate::admin::baseline;
 use crate::client::{Client, Connector};
 use crate::config::{self, Config, K8sOptions};
 use crate::contender::K8sContender;
@@ -89,16 +88,12 @@ impl DistributedLock for K8sLock {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         match self.shared.locks.name(&claim.key) {
             Ok(name) => K8sContender::new(Arc::clone(&self.shared), claim, name).into_contender(),
-            Err(error) => rejected(&error),
+            Err(error) => rejected(claim, &error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         Some(Arc::clone(&self.shared).into_admin(self.core()))
-    }
-
-    fn bare(&self, key: Key) -> Bare {
-        Bare::new(self.core(), baseline::cycle(Arc::clone(&self.shared), key))
     }
 
     async fn disconnect(&self) {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, AdminOps, Bare, Claim, ClaimOps, Contender, Core, DistributedLock, Key, Result, Settings,
+    Admin, AdminOps, Claim, ClaimOps, Contender, Core, DistributedLock, Result, Settings,
 };
 
 use crate::client::connector::Connector;
@@ -149,14 +148,6 @@ impl DistributedLock for RedisLock {
         Some(Arc::clone(&self.backend).admin(self.core()))
     }
 
-    fn bare(&self, key: Key) -> Bare {
-        self.backend.bare(&key)
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
-    }
-
     async fn disconnect(&self) {
         self.backend.disconnect().await;
     }
@@ -168,7 +159,6 @@ trait Backend: Send + Sync {
     fn core(&self) -> &Core;
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
     fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin>;
-    fn bare(&self, key: &Key) -> Bare;
     fn disconnect(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -184,10 +174,6 @@ impl Backend for SinglePrimaryBackend {
 
     fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin> {
         self.into_admin(core)
-    }
-
-    fn bare(&self, key: &Key) -> Bare {
-        self.baseline(key)
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
@@ -207,10 +193,6 @@ impl Backend for RedlockBackend {
 
     fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin> {
         self.into_admin(core)
-    }
-
-    fn bare(&self, key: &Key) -> Bare {
-        self.baseline(key)
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{read_watermarks, rejected};
+use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
-    DistributedLock, Failover, Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
+    Failover, Fencing, LeaseKind, Result, Settings,
 };
-use tokio::runtime::Handle;
 
-use crate::admin::baseline;
 use crate::client::{Connector, SessionSource, tls};
 use crate::config::{self, Config, ZkOptions};
 use crate::contender::ZkContender;
@@ -116,23 +114,12 @@ impl DistributedLock for ZkLock {
         self.store.warn_if_encoded(&claim.key);
         match self.store.lock_path(&claim.key) {
             Ok(lock) => ZkContender::new(Arc::clone(&self.store), claim, lock).into_contender(),
-            Err(error) => rejected(&error),
+            Err(error) => rejected(claim, &error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         Some(Arc::clone(&self.store).into_admin(self.core()))
-    }
-
-    fn bare(&self, key: Key) -> Bare {
-        let lock = self.store.lock_path(&key);
-        let runtime = Handle::try_current().ok();
-        let store = Arc::clone(&self.store);
-        Bare::new(self.core(), async move { baseline::cycle(store, lock?, runtime).await })
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

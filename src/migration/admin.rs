@@ -1,11 +1,11 @@
 //! Inspection, listing, forced release and watermarks across both stores.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use lockkit_core::support::{DataLoss, possible_data_loss};
+use lockkit_core::support::DataLoss;
 use lockkit_core::{
-    Admin, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page, Result, Server, Which,
+    AdminOps, Administrator, Core, Cursor, Deadline, DistributedLock, Error, Holder, Key, Member,
+    Page, Result, Server, Which,
 };
 
 use super::pair::counterpart;
@@ -17,86 +17,91 @@ pub(super) struct MigrationAdmin {
     pub(super) stores: Arc<Stores>,
 }
 
-#[async_trait::async_trait]
-impl Admin for MigrationAdmin {
-    fn is_called_directly(&self) -> bool {
-        true
-    }
-
-    async fn ping(&self, _: Duration) -> Result<()> {
-        self.stores.on_both(DistributedLock::ping).await?;
+impl AdminOps for MigrationAdmin {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
+        self.stores.on_both(deadline, Administrator::ping).await?;
         if self.stores.has_tokens() {
             // Both stores have responded, so they are at worst slow. The record takes several reads,
             // which may have to share one connection and would not fit into `op_timeout`.
-            let deadline = self.core.background_deadline();
-            let source = deadline.scope(self.stores.read_source()).await?;
+            let source = self.stores.read_source(self.core.background_deadline()).await?;
             self.stores.check_offsets(source).await?;
         }
         Ok(())
     }
 
-    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
-        self.stores.inspect(key).await
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        self.stores.inspect(key, deadline).await
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Deadline) -> Result<Page> {
         self.stores.list(prefix, from).await
     }
 
-    async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
-        Ok(self.stores.on_both(DistributedLock::servers).await?.concat())
+    async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
+        Ok(self.stores.on_both(deadline, Administrator::servers).await?.concat())
     }
 
-    async fn members(&self, _: Duration) -> Result<Vec<Member>> {
-        Ok(self.stores.on_both(DistributedLock::members).await?.concat())
+    async fn members(&self, deadline: Deadline) -> Result<Vec<Member>> {
+        Ok(self.stores.on_both(deadline, Administrator::members).await?.concat())
     }
 
-    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
-        self.stores.force_release(key, which).await
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        self.stores.force_release(key, which, deadline).await
     }
 
-    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
-        let [old, new] = self.stores.on_both(|client| client.watermark(name)).await?;
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        let [old, new] = self.stores.on_both(deadline, |admin| admin.watermark(name)).await?;
         Ok(old.max(new))
     }
 
-    async fn watermarks(&self, names: &[Key], _: Duration) -> Result<Vec<u64>> {
-        let [old, new] = self.stores.on_both(|client| client.watermarks(names)).await?;
+    async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
+        let [old, new] = self.stores.on_both(deadline, |admin| admin.watermarks(names)).await?;
         Ok(old.into_iter().zip(new).map(|(old, new)| old.max(new)).collect())
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
-        self.stores.on_both(|client| client.raise_watermark(name, value)).await.map(drop)
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        self.stores.on_both(deadline, |admin| admin.raise_watermark(name, value)).await.map(drop)
     }
 
-    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
-        Ok(self.stores.on_both(|client| client.remove_watermark(name)).await?.contains(&true))
+    async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
+        Ok(self
+            .stores
+            .on_both(deadline, |admin| admin.remove_watermark(name))
+            .await?
+            .contains(&true))
     }
 
-    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
+    async fn list_watermarks(
+        &self,
+        prefix: &str,
+        _: Option<&Cursor>,
+        deadline: Deadline,
+    ) -> Result<Page> {
         let mut names =
-            self.stores.on_both(|client| client.list_watermarks(prefix)).await?.concat();
+            self.stores.on_both(deadline, |admin| admin.list_watermarks(prefix)).await?.concat();
         names.sort_unstable();
         names.dedup();
         Ok(Page::new(names, None))
     }
 
     /// Either store can have had the only copy, from a client that uses just that one.
-    async fn possible_data_loss(&self, name: &Key, _: Duration) -> Result<Option<DataLoss>> {
-        let losses = self.stores.on_both(|client| possible_data_loss(client, name)).await?;
+    async fn possible_data_loss(&self, name: &Key, deadline: Deadline) -> Result<Option<DataLoss>> {
+        let losses = self.stores.on_both(deadline, |admin| admin.possible_data_loss(name)).await?;
         Ok(losses.into_iter().flatten().min_by_key(|loss| loss.age))
     }
 }
 
 impl Stores {
-    async fn optional_source(&self) -> Result<Option<TokenSource>> {
-        if self.has_tokens() { self.read_source().await.map(Some) } else { Ok(None) }
+    async fn optional_source(&self, deadline: Deadline) -> Result<Option<TokenSource>> {
+        if self.has_tokens() { self.read_source(deadline).await.map(Some) } else { Ok(None) }
     }
 
     /// Prefers the store that issues the fencing tokens, because every client holds the key there.
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (holders, source) =
-            tokio::try_join!(self.on_both(|client| client.inspect(key)), self.optional_source())?;
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        let (holders, source) = tokio::try_join!(
+            self.on_both(deadline, |admin| admin.inspect(key)),
+            self.optional_source(deadline)
+        )?;
         let side = source.map_or(Side::New, |source| source.store);
         let [mut preferred, other] = [side, side.other()].map(|side| side.of(holders.clone()));
         let fence = source.zip(preferred.as_ref().and_then(|holder| holder.fence));
@@ -140,9 +145,9 @@ impl Stores {
         Ok(Page::new(page.keys, next.map(Cursor::new)))
     }
 
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
         if let Which::Fence(fence) = which {
-            return self.force_release_by_fence(key, fence).await;
+            return self.force_release_by_fence(key, fence, deadline).await;
         }
         // In the other order, the next waiter could take both stores between the two requests.
         let new = self.force_release_in(Side::New, key, which).await?;
@@ -152,8 +157,13 @@ impl Stores {
     /// Only one store knows a holder by its fencing token. The other one needs its claim token, which
     /// inspection reports for the oldest holder. Any other holder leaves that store by itself, when
     /// it detects the loss.
-    async fn force_release_by_fence(&self, key: &Key, fence: u64) -> Result<bool> {
-        let Some(source) = self.optional_source().await? else {
+    async fn force_release_by_fence(
+        &self,
+        key: &Key,
+        fence: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        let Some(source) = self.optional_source(deadline).await? else {
             return Err(Error::unsupported(self.capabilities.name, "fencing tokens"));
         };
         let (side, fence) = match fence.checked_sub(source.offset.get()) {

@@ -58,7 +58,7 @@ impl MigratingContender {
         loop {
             self.release_withdrawn(deadline).await?;
             if self.pair.is_unsent() {
-                within(deadline, self.stores.confirm_recovery()).await?;
+                within(deadline, self.stores.confirm_recovery(deadline)).await?;
             }
             let started = BootInstant::now();
             match self.pair.attempt(&self.stores, stage, deadline).await? {
@@ -95,7 +95,8 @@ impl MigratingContender {
                     if side == Side::Old && !self.checked_new {
                         // The key may be held only by a claim that is waiting for an unavailable new
                         // store. Reporting it as busy would make the caller skip its work.
-                        within(self.stores.while_blocking(deadline), self.stores.probe())
+                        let step = self.stores.while_blocking(deadline);
+                        within(step, self.stores.probe(step))
                             .await
                             .inspect_err(|_| self.give_way())?;
                         self.checked_new = true;
@@ -220,12 +221,12 @@ async fn fencing_token(
     if !stores.has_tokens() {
         return Ok(None);
     }
-    let source = within(deadline, stores.confirm_source()).await?;
+    let source = within(deadline, stores.confirm_source(deadline)).await?;
     source.store.of(fences).map(|stored| source.offset.apply(stored)).transpose()
 }
 
 async fn within<T>(deadline: Deadline, request: impl Future<Output = Result<T>>) -> Result<T> {
-    deadline.limit(deadline.scope(request)).await.map_err(|_| timed_out(deadline))?
+    deadline.limit(request).await.map_err(|_| timed_out(deadline))?
 }
 
 impl ClaimOps for MigratingContender {
@@ -245,7 +246,7 @@ impl ClaimOps for MigratingContender {
     }
 
     async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
-        self.pair.renew(deadline.timeout()).await
+        self.pair.renew(deadline).await
     }
 
     async fn release(&mut self, deadline: Deadline) -> Result<Released> {
@@ -255,7 +256,7 @@ impl ClaimOps for MigratingContender {
         // The engine repeats this call long after the failure, when the new store may have recovered.
         self.failed = None;
 
-        let request = self.pair.release(deadline.timeout());
+        let request = self.pair.release(deadline);
         let released = Self::finish(&mut self.withdrawn, deadline, request).await?;
         // For a claim that was never granted, the engine infers from `Freed` that a failed attempt has
         // taken effect, and stops repeating the release. With two stores, that does not follow.
@@ -271,7 +272,7 @@ impl ClaimOps for MigratingContender {
         remaining: Duration,
         deadline: Deadline,
     ) -> Result<Option<Released>> {
-        let request = self.pair.linger(remaining, deadline.timeout());
+        let request = self.pair.linger(remaining, deadline);
         Self::finish(&mut self.withdrawn, deadline, request).await
     }
 

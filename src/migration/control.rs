@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use lockkit_core::support::{copy_job_records, record_fence_offset};
-use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
+use lockkit_core::{
+    Administrator, Deadline, DistributedLock, Error, Guard, LockExt, Request, Result,
+};
 
 use super::lock::Migration;
 use super::stores::same_locks;
@@ -24,7 +26,7 @@ impl Migration {
     /// # Errors
     /// [`Error::Configuration`] if both clients use the same locks, only one store has the record,
     /// or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an
-    /// acquire or of [`raise_watermark`](DistributedLock::raise_watermark).
+    /// acquire or of [`raise_watermark`](lockkit_core::Administrator::raise_watermark).
     ///
     /// # Cancel safety
     /// Cancel-safe.
@@ -66,7 +68,7 @@ impl Migration {
     }
 
     async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
-        self.stores.on_both(DistributedLock::ping).await?;
+        self.stores.on_both(self.request_deadline(), Administrator::ping).await?;
         for side in [Side::Old, Side::New] {
             self.store(side).core().await_short_grace_period().await;
         }
@@ -84,7 +86,7 @@ impl Migration {
         let result = match target {
             _ if !self.stores.has_tokens() => Ok(None),
             Some(target) => self.update_record(target, &guards).await.map(Some),
-            None => self.stores.check_record().await.map(Some),
+            None => self.stores.check_record(self.request_deadline()).await.map(Some),
         };
         release(guards).await;
         result
@@ -96,7 +98,7 @@ impl Migration {
         let stores = &self.stores;
         // Waits for a cut-over that is under way.
         let guards = self.lock_probe_key().await?;
-        let source = stores.read_source().await;
+        let source = stores.read_source(self.request_deadline()).await;
         release(guards).await;
         if !stores.is_recorded(source?) {
             return Err(Error::configuration(format!(
@@ -114,9 +116,14 @@ impl Migration {
             let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
             issued.saturating_sub(stores.configured_offset(side).get())
         });
-        let source = stores.switch_to(target, stored).await?;
+        let source = stores.switch_to(target, stored, self.request_deadline()).await?;
         target.context(record_fence_offset(&**self.store(target), source.offset).await)?;
         Ok(source)
+    }
+
+    /// Each request of a step has at least `op_timeout`, however long the earlier ones took.
+    fn request_deadline(&self) -> Deadline {
+        self.core().deadline(self.core().op_timeout())
     }
 
     /// Acquires the key through each store's own client, which reports that store's fencing token.

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::read_watermarks;
 use lockkit_core::{
-    Admin, Claim, ClaimOps, Contender, Core, DistributedLock, FenceOffset, Key, Result,
+    Admin, AdminOps, Claim, ClaimOps, Contender, Core, DistributedLock, FenceOffset, Result,
 };
 
 use super::admin::MigrationAdmin;
@@ -84,11 +83,8 @@ impl DistributedLock for Migration {
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(Arc::new(MigrationAdmin { core: self.core.clone(), stores: Arc::clone(&self.stores) }))
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
+        let admin = MigrationAdmin { core: self.core.clone(), stores: Arc::clone(&self.stores) };
+        Some(Arc::new(admin).into_admin(&self.core))
     }
 
     async fn disconnect(&self) {

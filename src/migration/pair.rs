@@ -134,8 +134,8 @@ impl Pair {
         Ok(new.map(|new| ([old.0, new.0], old.1.intersect(new.1))))
     }
 
-    pub(super) async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let (old, new) = tokio::join!(self.old.renew(timeout), self.new.renew(timeout));
+    pub(super) async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        let (old, new) = tokio::join!(self.old.renew(deadline), self.new.renew(deadline));
         if [&old, &new].iter().any(|result| matches!(result, Ok(Some(Renewal::Gone)))) {
             return Ok(Renewal::Gone);
         }
@@ -148,8 +148,8 @@ impl Pair {
 
     /// The requests are concurrent, so that an unresponsive store does not keep the key locked in
     /// the other one.
-    pub(super) async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let (old, new) = tokio::join!(self.old.release(timeout), self.new.release(timeout));
+    pub(super) async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        let (old, new) = tokio::join!(self.old.release(deadline), self.new.release(deadline));
         let freed = both(old, new)? == [Released::Freed; 2];
         Ok(if freed { Released::Freed } else { Released::NotFound })
     }
@@ -158,16 +158,18 @@ impl Pair {
     pub(super) async fn linger(
         &mut self,
         remaining: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<Released>> {
-        let (old, new) =
-            tokio::join!(self.old.linger(remaining, timeout), self.new.linger(remaining, timeout));
+        let (old, new) = tokio::join!(
+            self.old.linger(remaining, deadline),
+            self.new.linger(remaining, deadline)
+        );
         Ok(match both(old, new)? {
             [Some(Released::Freed), Some(Released::Freed)] => Some(Released::Freed),
             [Some(Released::NotFound), None] | [None, Some(Released::NotFound)] => {
                 // The engine sends nothing after a loss, and a session would keep its claim.
                 let kept = if self.old.holds() { &mut self.old } else { &mut self.new };
-                kept.release(timeout).await?;
+                kept.release(deadline.restarted()).await?;
                 Some(Released::NotFound)
             }
             [None, _] | [_, None] => None,
@@ -205,14 +207,14 @@ impl Part {
         stage: Stage,
         deadline: Deadline,
     ) -> Result<Attempt> {
-        let timeout = remaining(deadline)?;
+        let deadline = remaining(deadline)?;
         if self.state == State::Unsent {
             self.state = State::Attempted;
         }
 
         self.unanswered = self.unanswered.saturating_add(1);
         let started = Instant::now();
-        let attempt = self.side.context(self.contender.attempt(stage, timeout).await)?;
+        let attempt = self.side.context(self.contender.attempt(stage, deadline).await)?;
         stores.record_latency(self.side, started.elapsed());
         self.unanswered -= 1;
 
@@ -229,9 +231,9 @@ impl Part {
         from: Token,
         deadline: Deadline,
     ) -> Result<Option<(Option<u64>, Lease)>> {
-        let timeout = remaining(deadline)?;
+        let deadline = remaining(deadline)?;
         self.state = State::Attempted;
-        Ok(match self.side.context(self.contender.resume(&[from], timeout).await)? {
+        Ok(match self.side.context(self.contender.resume(&[from], deadline).await)? {
             Resumption::Resumed { fence, lease } => {
                 self.state = State::Granted;
                 Some((fence, lease))
@@ -245,22 +247,26 @@ impl Part {
     }
 
     /// Returns `None` if the claim needs no renewal.
-    async fn renew(&mut self, timeout: Duration) -> Result<Option<Renewal>> {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Option<Renewal>> {
         match self.state {
             State::Lingering { .. } => Ok(None),
             State::Unsent => Ok(Some(Renewal::Gone)),
-            _ => self.side.context(self.contender.renew(timeout).await).map(Some),
+            _ => self.side.context(self.contender.renew(deadline).await).map(Some),
         }
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         match self.state {
             State::Unsent => Ok(Released::NotFound),
-            _ => self.side.context(self.contender.release(timeout).await),
+            _ => self.side.context(self.contender.release(deadline).await),
         }
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
         let now = Instant::now();
         match self.state {
             State::Unsent => return Ok(Some(Released::NotFound)),
@@ -268,7 +274,7 @@ impl Part {
             State::Lingering { until } if now < until => return Ok(Some(Released::Freed)),
             _ => {}
         }
-        let result = self.side.context(self.contender.linger(remaining, timeout).await)?;
+        let result = self.side.context(self.contender.linger(remaining, deadline).await)?;
         match result {
             Some(Released::Freed) => self.state = State::Lingering { until: now + remaining },
             Some(Released::NotFound) => self.state = State::Attempted,
@@ -286,9 +292,12 @@ fn both<T>(old: Result<T>, new: Result<T>) -> Result<[T; 2]> {
     }
 }
 
-/// The timeout for the next request of an attempt.
-pub(super) fn remaining(deadline: Deadline) -> Result<Duration> {
-    if deadline.has_passed() { Err(timed_out(deadline)) } else { Ok(deadline.remaining()) }
+/// The deadline of the next request of an attempt.
+pub(super) fn remaining(deadline: Deadline) -> Result<Deadline> {
+    if deadline.has_passed() {
+        return Err(timed_out(deadline));
+    }
+    Ok(deadline.at_most(deadline.remaining()))
 }
 
 pub(super) fn timed_out(deadline: Deadline) -> Error {

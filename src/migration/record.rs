@@ -27,7 +27,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use lockkit_core::{DistributedLock, Key, Result};
+use lockkit_core::{Administrator, Core, Key, Result};
 
 use super::tokens::Side;
 
@@ -69,7 +69,7 @@ struct Legacy {
     attributed: Key,
 }
 
-type Clients<'a> = [&'a dyn DistributedLock; 2];
+type Clients<'a> = [Administrator<'a>; 2];
 
 impl Record {
     pub(super) fn new(id: Option<&str>, origin: Option<Origin>) -> Result<Self> {
@@ -93,11 +93,15 @@ impl Record {
         self.known.load(Ordering::Acquire)
     }
 
-    pub(super) async fn read(&self, [old_store, new_store]: Clients<'_>) -> Result<Reading> {
+    pub(super) async fn read(
+        &self,
+        [old_store, new_store]: Clients<'_>,
+        new_core: &Core,
+    ) -> Result<Reading> {
         let in_new = async {
-            let own = new_store.watermark(&self.own);
+            let own = new_store.clone().watermark(&self.own);
             let Some(legacy) = &self.legacy else { return Ok((own.await?, 0)) };
-            tokio::try_join!(own, new_store.watermark(&legacy.shared))
+            tokio::try_join!(own, new_store.clone().watermark(&legacy.shared))
         };
         let (old, new) = tokio::join!(old_store.watermark(&self.name), in_new);
         let old = Side::Old.context(old)?;
@@ -107,10 +111,10 @@ impl Record {
         // This read must follow that of the shared copy, which 0.1.5 writes last.
         if let Some(legacy) = &self.legacy
             && shared > stored.max(self.known())
-            && shared > Side::New.context(new_store.watermark(&legacy.attributed).await)?
+            && shared > Side::New.context(new_store.clone().watermark(&legacy.attributed).await)?
         {
             stored = shared;
-            new_store.core().warn(ADOPTED);
+            new_core.warn(ADOPTED);
         }
 
         let record = self.known.fetch_max(stored, Ordering::AcqRel).max(stored);
@@ -128,9 +132,9 @@ impl Record {
         record: u64,
     ) -> Result<()> {
         let in_new = async {
-            new_store.raise_watermark(&self.own, record).await?;
+            new_store.clone().raise_watermark(&self.own, record).await?;
             let Some(legacy) = &self.legacy else { return Ok(()) };
-            new_store.raise_watermark(&legacy.attributed, record).await
+            new_store.clone().raise_watermark(&legacy.attributed, record).await
         };
         let (old, new) = tokio::join!(old_store.raise_watermark(&self.name, record), in_new);
         Side::Old.context(old).and(Side::New.context(new))

@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Capabilities, Deadline, DistributedLock, Error, FenceOffset, Fencing, Result};
+use lockkit_core::{
+    Administrator, Capabilities, Deadline, DistributedLock, Error, FenceOffset, Fencing, LockExt,
+    Result,
+};
 use tokio::time::Instant;
 
 use super::capabilities;
@@ -50,8 +53,8 @@ impl Stores {
         })
     }
 
-    fn clients(&self) -> [&dyn DistributedLock; 2] {
-        self.clients.each_ref().map(|client| &**client)
+    fn administer(&self, deadline: Deadline) -> [Administrator<'_>; 2] {
+        self.clients.each_ref().map(|client| client.administer().until(deadline))
     }
 
     pub(super) fn client(&self, side: Side) -> &Arc<dyn DistributedLock> {
@@ -66,9 +69,10 @@ impl Stores {
     /// Sends a request to both stores concurrently.
     pub(super) async fn on_both<'a, T, F: Future<Output = Result<T>>>(
         &'a self,
-        request: impl Fn(&'a dyn DistributedLock) -> F,
+        deadline: Deadline,
+        request: impl Fn(Administrator<'a>) -> F,
     ) -> Result<[T; 2]> {
-        let [old, new] = self.clients().map(request);
+        let [old, new] = self.administer(deadline).map(request);
         let (old, new) = tokio::join!(old, new);
         Ok([Side::Old.context(old)?, Side::New.context(new)?])
     }
@@ -84,10 +88,10 @@ impl Stores {
     }
 
     /// Checks that the new store responds, with the cheapest request that it supports.
-    pub(super) async fn probe(&self) -> Result<()> {
+    pub(super) async fn probe(&self, deadline: Deadline) -> Result<()> {
         match self.has_tokens() {
-            true => self.read_record().await.map(drop),
-            false => Side::New.context(self.client(Side::New).ping().await),
+            true => self.read_record(deadline).await.map(drop),
+            false => Side::New.context(Side::New.of(self.administer(deadline)).ping().await),
         }
     }
 
@@ -120,11 +124,11 @@ impl Stores {
 
     /// After a reported failure, checks that the new store works again. A store that responds to
     /// reads may still block writes, so this writes if it can.
-    pub(super) async fn confirm_recovery(&self) -> Result<()> {
+    pub(super) async fn confirm_recovery(&self, deadline: Deadline) -> Result<()> {
         if !self.new_is_failing.load(Ordering::Acquire) {
             return Ok(());
         }
-        let new = self.client(Side::New);
+        let new = Side::New.of(self.administer(deadline));
         let started = Instant::now();
         let result = match self.has_tokens() {
             true => new.raise_watermark(&self.record.name, 0).await,
@@ -140,19 +144,19 @@ impl Stores {
     }
 
     /// Reads the source of fencing tokens, without writing to the stores.
-    pub(super) async fn read_source(&self) -> Result<TokenSource> {
-        self.source(self.read_record().await?.record)
+    pub(super) async fn read_source(&self, deadline: Deadline) -> Result<TokenSource> {
+        self.source(self.read_record(deadline).await?.record)
     }
 
     /// Returns the source of the fencing token for a claim that is held in both stores.
     ///
     /// A store whose copy of the record is missing or outdated is updated first. The next holder of
     /// the key therefore finds the record, even if one of the stores loses it.
-    pub(super) async fn confirm_source(&self) -> Result<TokenSource> {
-        let Reading { record, is_complete, .. } = self.read_record().await?;
+    pub(super) async fn confirm_source(&self, deadline: Deadline) -> Result<TokenSource> {
+        let Reading { record, is_complete, .. } = self.read_record(deadline).await?;
         let source = self.source(record)?;
         if !is_complete && self.is_recorded(source) {
-            self.write_record(record).await?;
+            self.write_record(record, deadline).await?;
         }
         self.check_configured_offset(source)?;
         Ok(source)
@@ -181,9 +185,9 @@ impl Stores {
     }
 
     /// Checks that the record can be written and that the stores agree on it, without changing it.
-    pub(super) async fn check_record(&self) -> Result<TokenSource> {
-        self.write_record(0).await?;
-        let Reading { record, in_both, .. } = self.read_record().await?;
+    pub(super) async fn check_record(&self, deadline: Deadline) -> Result<TokenSource> {
+        self.write_record(0, deadline).await?;
+        let Reading { record, in_both, .. } = self.read_record(deadline).await?;
         let source = self.source(record)?;
         if !in_both && self.is_recorded(source) {
             return Err(Error::configuration(format!(
@@ -199,22 +203,28 @@ impl Stores {
 
     /// Records that `target` issues the fencing tokens, unless it already does. `fences` are the
     /// stores' own latest tokens.
-    pub(super) async fn switch_to(&self, target: Side, fences: [u64; 2]) -> Result<TokenSource> {
-        let current = self.read_source().await?;
+    pub(super) async fn switch_to(
+        &self,
+        target: Side,
+        fences: [u64; 2],
+        deadline: Deadline,
+    ) -> Result<TokenSource> {
+        let current = self.read_source(deadline).await?;
         let configured = target.of([FenceOffset::ZERO, self.configured_offset(Side::New)]);
         if target != current.store || configured > current.offset {
             let latest = current.offset.apply(current.store.of(fences))?;
-            self.write_record(TokenSource::above(latest, target, configured)?.record()).await?;
+            self.write_record(TokenSource::above(latest, target, configured)?.record(), deadline)
+                .await?;
         }
-        self.confirm_source().await
+        self.confirm_source(deadline).await
     }
 
-    async fn write_record(&self, record: u64) -> Result<()> {
-        self.record.write(self.clients(), record).await
+    async fn write_record(&self, record: u64, deadline: Deadline) -> Result<()> {
+        self.record.write(self.administer(deadline), record).await
     }
 
-    async fn read_record(&self) -> Result<Reading> {
-        self.record.read(self.clients()).await
+    async fn read_record(&self, deadline: Deadline) -> Result<Reading> {
+        self.record.read(self.administer(deadline), self.client(Side::New).core()).await
     }
 
     /// Whether `source` results from a cut-over or rollback of this migration.

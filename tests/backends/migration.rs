@@ -13,7 +13,7 @@ use conformance_tests::servers::{self, Started};
 use conformance_tests::{Subject, async_trait};
 use lockkit::migration::Migration;
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Key, Result};
+use lockkit_core::{DistributedLock, Key, LockExt, Result};
 
 /// The record of a cut-over to the new store, with the offset 10^16.
 const CUT_OVER: u64 = 20_000_000_000_000_001;
@@ -114,7 +114,7 @@ impl Subject for Migrating {
         let new = new.connect(&new_url).await?;
         if self.cut_over {
             // The first acquire copies the record to the new store, which may be unreachable now.
-            old.raise_watermark(&Key::new("migration")?, CUT_OVER).await?;
+            old.administer().raise_watermark(&Key::new("migration")?, CUT_OVER).await?;
         }
         Ok(Arc::new(Migration::new(old, new, None)?))
     }

@@ -7,11 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use futures_util::future::join_all;
-use lockkit::{DistributedLock, Error, JobOutcome, JobState, Key, LockExt, Request, Result};
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock, core_on_clock_of};
-use lockkit_core::{Claim, Contender, Core, Holder, LeaseKind, Settings, Stage};
+use lockkit::{
+    Cursor, DistributedLock, Error, JobOutcome, JobState, Key, LockExt, Page, Request, Result,
+};
+use lockkit_core::testing::{TestLock, core_on_clock_of};
+use lockkit_core::{
+    Admin, AdminOps, Claim, Contender, Core, Deadline, Holder, LeaseKind, Settings, Stage,
+};
 use tokio::time::sleep;
 
 const SEEDS: u64 = 200;
@@ -69,7 +73,7 @@ impl Simulation {
 }
 
 /// A client whose requests are subject to the simulation's faults.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Client {
     simulation: Simulation,
     core: Core,
@@ -96,7 +100,6 @@ impl Client {
     }
 }
 
-#[async_trait]
 impl DistributedLock for Client {
     fn core(&self) -> &Core {
         &self.core
@@ -115,20 +118,31 @@ impl DistributedLock for Client {
         faulty.contend(claim)
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(Arc::new(self.clone()).into_admin(&self.core))
+    }
+}
+
+impl AdminOps for Client {
+    async fn ping(&self, _: Deadline) -> Result<()> {
+        Ok(())
+    }
+
+    async fn inspect(&self, key: &Key, _: Deadline) -> Result<Option<Holder>> {
         self.send(self.simulation.store.inspect(key)).await
     }
 
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.send(self.simulation.store.watermark(name)).await
+    async fn watermark(&self, name: &Key, _: Deadline) -> Result<u64> {
+        self.send(self.simulation.store.administer().watermark(name)).await
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.send(self.simulation.store.raise_watermark(name, value)).await
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Deadline) -> Result<()> {
+        self.send(self.simulation.store.administer().raise_watermark(name, value)).await
     }
 
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        self.send(self.simulation.store.list_watermarks(prefix)).await
+    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Deadline) -> Result<Page> {
+        let names = self.send(self.simulation.store.administer().list_watermarks(prefix)).await?;
+        Ok(Page::new(names, None))
     }
 }
 

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit::migration::{Migration, Side};
 use lockkit::{
     Capability, DistributedLock, Error, EventKind, JobOutcome, Key, LockExt, LossReason, Memory,
     Request, Which,
 };
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock, core_on_clock_of};
-use lockkit_core::{Acquire, Attempt, Core, Settings, Stage};
+use lockkit_core::testing::{TestLock, core_on_clock_of};
+use lockkit_core::{Acquire, Attempt, Core, Deadline, Settings, Stage};
 
 /// The TTL in tests on simulated time.
 const TTL: Duration = Duration::from_secs(3);
@@ -462,7 +463,7 @@ async fn a_late_attempt_of_a_withdrawn_claim_does_not_make_the_key_busy() {
     new.set_late_effects(LIMIT);
     for stage in [Stage::First, Stage::Wait] {
         new.next(Op::Attempt(stage), Fault::Refuse);
-        contender.attempt(stage, LIMIT).await.unwrap_err();
+        contender.attempt(stage, Deadline::after(LIMIT)).await.unwrap_err();
     }
 
     // The next attempt withdraws the claim, and a copy of the first one then stores it again.
@@ -470,10 +471,11 @@ async fn a_late_attempt_of_a_withdrawn_claim_does_not_make_the_key_busy() {
     let late_copy = async {
         tokio::time::sleep(TTL / 2).await;
         simulated.assert_free().await;
-        simulated.old.contend(claim).attempt(Stage::First, LIMIT).await.unwrap();
+        simulated.old.contend(claim).attempt(Stage::First, Deadline::after(LIMIT)).await.unwrap();
     };
-    let (result, ()) = tokio::join!(contender.attempt(Stage::Wait, LIMIT), late_copy);
+    let (result, ()) =
+        tokio::join!(contender.attempt(Stage::Wait, Deadline::after(LIMIT)), late_copy);
     assert!(result.expect_err("the claim took itself for another holder").is_retryable());
-    let retry = contender.attempt(Stage::Wait, LIMIT).await;
+    let retry = contender.attempt(Stage::Wait, Deadline::after(LIMIT)).await;
     assert!(matches!(retry, Ok(Attempt::Granted { .. })), "{retry:?}");
 }

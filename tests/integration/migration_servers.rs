@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::faulty::{Faulty, Op};
 use conformance_tests::servers::{
     Etcd, Framing, MariaDb, Postgres, Proxy, Redis, Toward, Zookeeper,
 };
 use lockkit::migration::{Migration, Side};
 use lockkit::{DistributedLock, Error, Key, LockExt, Memory, Request};
-use lockkit_core::testing::{Faulty, Op};
 use sqlx::{Connection as _, MySqlConnection};
 use tokio::sync::Mutex;
 
@@ -146,7 +146,7 @@ impl Databases {
 
     /// The name of the new store's only watermark that starts with `prefix`.
     async fn only_watermark(&self, prefix: &str) -> Key {
-        let mut names = self.new_client.list_watermarks(prefix).await.unwrap();
+        let mut names = self.new_client.administer().list_watermarks(prefix).await.unwrap();
         assert_eq!(names.len(), 1);
         names.remove(0)
     }
@@ -154,15 +154,15 @@ impl Databases {
     /// Replaces the new store's copies with the one that 0.1.1 wrote.
     async fn keep_only_the_shared_copy(&self) {
         let store = &self.new_client;
-        assert_eq!(store.list_watermarks("migration@").await.unwrap(), []);
+        assert_eq!(store.administer().list_watermarks("migration@").await.unwrap(), []);
         let own = self.only_watermark("migration#").await;
         let attributed = self.only_watermark("migration=").await;
 
         let shared = Key::new(attributed.as_str().replace('=', "@")).unwrap();
-        let record = store.watermark(&own).await.unwrap();
-        store.raise_watermark(&shared, record).await.unwrap();
+        let record = store.administer().watermark(&own).await.unwrap();
+        store.administer().raise_watermark(&shared, record).await.unwrap();
         for name in [own, attributed] {
-            store.remove_watermark(&name).await.unwrap();
+            store.administer().remove_watermark(&name).await.unwrap();
         }
     }
 }

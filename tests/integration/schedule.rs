@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, RunningElsewhere, TooLate};
 use lockkit::testing::TestLock;
 use lockkit::{
@@ -11,7 +12,6 @@ use lockkit::{
 };
 use lockkit_core::Stage;
 use lockkit_core::support::fnv1a;
-use lockkit_core::testing::{Fault, Faulty, Op};
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ async fn deploying_or_editing_starts_no_run() {
     assert_eq!(call(&lock, &morning).await, TooLate);
 
     assert!(lock.forget_job(&Key::new("job").unwrap()).await.unwrap());
-    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,7 +231,7 @@ async fn a_stored_schedule_with_an_excessive_step_is_listed_and_can_be_replaced(
         (format!("{details}({text})"), 1),
         (format!("{details}(current)"), (since << 31) | is_schedule | (id % is_schedule)),
     ] {
-        lock.raise_watermark(&Key::new(name).unwrap(), value).await.unwrap();
+        lock.administer().raise_watermark(&Key::new(name).unwrap(), value).await.unwrap();
     }
     let listed = async || {
         let job = lock.jobs("").await.unwrap().remove(0);
@@ -367,7 +367,7 @@ async fn each_occurrence_succeeds_once_and_is_due_until_then() {
         let schedules = [0, 1].map(|index| Schedule::new(expressions[index], zone).unwrap());
         let mut now =
             at(rng.choice(["03-26T00:00:00", "10-29T00:00:00", "04-01T00:00:00"]).unwrap());
-        let mut records = Vec::new();
+        let mut records: Vec<(Key, u64)> = Vec::new();
         let mut succeeded = BTreeSet::new();
         let mut first_calls = [None; 2];
         for _ in 0..100 {
@@ -377,7 +377,7 @@ async fn each_occurrence_succeeds_once_and_is_due_until_then() {
             let index = rng.usize(..2);
             let lock = TestLock::starting_at(clock).unwrap();
             for (name, value) in records.drain(..) {
-                lock.raise_watermark(&name, value).await.unwrap();
+                lock.administer().raise_watermark(&name, value).await.unwrap();
             }
             let fails = rng.u8(..3) == 0;
             let (sender, mut receiver) = tokio::sync::oneshot::channel();
@@ -397,8 +397,8 @@ async fn each_occurrence_succeeds_once_and_is_due_until_then() {
                 assert!(result.next_due > clock, "seed {seed}: {result:?} is not the latest");
                 assert!(result.outcome != Ran(()) || succeeded.insert(occurrence), "seed {seed}");
             }
-            for name in lock.list_watermarks("").await.unwrap() {
-                let value = lock.watermark(&name).await.unwrap();
+            for name in lock.administer().list_watermarks("").await.unwrap() {
+                let value = lock.administer().watermark(&name).await.unwrap();
                 records.push((name, value));
             }
         }

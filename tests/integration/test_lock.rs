@@ -107,7 +107,7 @@ async fn a_daily_job_that_is_polled_for_a_year_does_not_drift() {
     }
     assert_eq!(runs.len(), 365);
     assert!(runs[364].abs_diff(364 * DAY - DAY / 10) < 50 * 60 * SECOND);
-    assert_eq!(lock.list_watermarks("").await.unwrap().len(), 4);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap().len(), 4);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,10 +5,11 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit::blocking::Lock;
 use lockkit::{DistributedLock, EventKind, LockExt, Memory, Request, Traces};
 use lockkit_core::Stage;
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use lockkit_core::testing::TestLock;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Instrument, Subscriber, info_span};

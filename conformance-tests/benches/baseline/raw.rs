@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use conformance_tests::async_trait;
 use etcd_client::{Client, Compare, CompareOp, PutOptions, Txn, TxnOp};
-use lockkit_core::{DistributedLock, Key, Token};
+use lockkit_core::{Baseline, DistributedLock, Key, Token};
 use sqlx::{Connection, Executor, MySqlConnection, PgConnection};
 use tokio::sync::Mutex;
 
@@ -48,7 +48,7 @@ struct BuiltIn(Arc<dyn DistributedLock>);
 #[async_trait]
 impl RawLock for BuiltIn {
     async fn cycle(&self, _: usize, key: Key) {
-        self.0.bare(key).await.expect(FAILED);
+        Baseline::of(&self.0, &key).await.expect(FAILED);
     }
 }
 

@@ -10,9 +10,9 @@ use std::process::{Command, ExitCode, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::faulty::{self, Faulty, Op};
 use conformance_tests::servers::{Program, Redis, Resp, Result, ServerError, Started};
 use conformance_tests::{Case, MidRunFault, Plan, Subject, async_trait};
-use lockkit_core::testing::{self, Faulty, Op};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Memory, Stage};
 
@@ -89,11 +89,11 @@ impl Subject for WithServer {
             Arc::new(if enabled("split")? { Memory::new() } else { Memory::from_url(url)? });
         let store = Faulty::new(store);
         if enabled("slow")? {
-            let delay = testing::Fault::Delay(Duration::from_millis(1500));
+            let delay = faulty::Fault::Delay(Duration::from_millis(1500));
             store.next(Op::Attempt(Stage::Try), delay);
         }
         if enabled("stuck")? {
-            store.every(Op::Attempt(Stage::Wait), testing::Fault::Refuse);
+            store.every(Op::Attempt(Stage::Wait), faulty::Fault::Refuse);
         }
         if enabled("pause")? {
             tokio::spawn(pause_at_the_first_renewal(Arc::clone(&store)));

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op, Outcome};
 use lockkit_core::{Key, LockExt, LossReason, Stage};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op, Outcome};
 use crate::fixture::check::{expect_not_acquired, must_acquire, release, within};
 use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::eventually::eventually;

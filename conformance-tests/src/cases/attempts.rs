@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use lockkit_core::{
-    Claim, Contender, Core, DistributedLock, Error, EventKind, Guard, JobOutcome, JobState,
-    JobStatus, Key, LockExt, Result, Schedule, ScheduleOutcome,
+    Admin, AdminOps, Claim, Contender, Core, Deadline, DistributedLock, Error, EventKind, Guard,
+    JobOutcome, JobState, JobStatus, Key, LockExt, Memory, Result, Schedule, ScheduleOutcome,
 };
 use tokio::sync::oneshot;
 
@@ -56,7 +55,7 @@ async fn status(client: &Client, key: &str) -> JobStatus {
 async fn lower(client: &Client, name: &str, by: u64) {
     let value = watermarks::read(client, name).await;
     let key = Key::new(name).expect("invalid name");
-    client.remove_watermark(&key).await.expect("remove_watermark() failed");
+    client.administer().remove_watermark(&key).await.expect("remove_watermark() failed");
     watermarks::raise(client, name, value - by).await;
 }
 
@@ -224,13 +223,12 @@ async fn retry_leaves_a_live_run_alone(t: Test) {
 }
 
 /// A store with room for only some new watermarks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Quota {
     inner: Client,
     limit: usize,
 }
 
-#[async_trait]
 impl DistributedLock for Quota {
     fn core(&self) -> &Core {
         self.inner.core()
@@ -240,17 +238,28 @@ impl DistributedLock for Quota {
         self.inner.contend(claim)
     }
 
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.inner.watermark(name).await
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        // Like an in-memory client, this one sends no requests of its own.
+        Some(Arc::new(self.clone()).into_admin(Memory::new().core()))
+    }
+}
+
+impl AdminOps for Quota {
+    async fn ping(&self, _: Deadline) -> Result<()> {
+        self.inner.ping().await
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let names = self.inner.list_watermarks("").await?;
+    async fn watermark(&self, name: &Key, _: Deadline) -> Result<u64> {
+        self.inner.administer().watermark(name).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Deadline) -> Result<()> {
+        let names = self.inner.administer().list_watermarks("").await?;
         if names.len() >= self.limit && !names.contains(name) {
             return Err(Error::configuration("deliberately over the quota"));
         }
         // Some stores do not list a watermark whose value is zero.
-        self.inner.raise_watermark(name, value.max(1)).await
+        self.inner.administer().raise_watermark(name, value.max(1)).await
     }
 }
 

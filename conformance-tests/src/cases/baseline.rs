@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::Key;
+use lockkit_core::{Baseline, Key};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{must_acquire, release};
@@ -23,7 +23,7 @@ async fn leaves_the_key_free(t: Test) {
         let key = Key::new(key).expect("invalid key");
         async move {
             for _ in 0..3 {
-                client.bare(key.clone()).await.expect("the baseline operation failed");
+                Baseline::of(&client, &key).await.expect("the baseline operation failed");
             }
         }
     };
@@ -42,9 +42,9 @@ async fn cleans_up_when_cancelled(t: Test) {
     let client = t.client().await;
     let key = t.key("a");
     let name = Key::new(&*key).expect("invalid key");
-    client.bare(name.clone()).await.expect("the baseline operation failed");
+    Baseline::of(&client, &name).await.expect("the baseline operation failed");
     for micros in [1, 100, 300, 1_000, 3_000] {
-        let bare = client.bare(name.clone());
+        let bare = Baseline::of(&client, &name);
         let _ = tokio::time::timeout(Duration::from_micros(micros), bare).await;
         eventually(CLEANUP_LIMIT, "cleanup finishes", || client.core().cleaning_up() == 0).await;
         release(&must_acquire(&*client, t.request(&key)).await).await;

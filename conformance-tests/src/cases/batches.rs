@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use lockkit_core::{Contender, DistributedLock, Error, Guard, LockExt, Renewal, Request, Stage};
+use lockkit_core::{
+    Contender, Deadline, DistributedLock, Error, Guard, LockExt, Renewal, Request, Stage,
+};
 use tokio::time::timeout;
 
 use crate::cases::case::case_group;
@@ -201,7 +203,7 @@ async fn lost_responses_cost_no_member_its_key(t: Test) {
 /// Renews `claims` in one batch, and returns the age of each lease when it arrives.
 async fn renew_all(claims: &mut [Box<dyn Contender>]) -> Vec<Duration> {
     let renew = async |claim: &mut Box<dyn Contender>| match claim
-        .renew(stretched(REQUEST_TIMEOUT))
+        .renew(Deadline::after(stretched(REQUEST_TIMEOUT)))
         .await
         .expect("renewal failed")
     {

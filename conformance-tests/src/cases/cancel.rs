@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{LockExt, Mode, Stage};
 
 use crate::cases::case::{case_group, conflicting_mode};
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{must_acquire, release, within};
 use crate::fixture::context::{Client, OP_TIMEOUT, Test};
 use crate::fixture::eventually::eventually;

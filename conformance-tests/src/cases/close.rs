@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Error, LockExt};
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{
     assert_excludes, assert_free, expect_error, must_acquire, must_try_acquire, release, timed,
 };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::{
-    Attempt, BootInstant, Contender, Error, LockExt, Mode, Released, Renewal, Stage,
+    Attempt, BootInstant, Contender, Deadline, Error, LockExt, Mode, Released, Renewal, Stage,
 };
 
 use crate::cases::case::{case_group, conflicting_mode};
@@ -47,7 +47,7 @@ case_group! { "contender";
 }
 
 async fn assert_gone(contender: &mut Box<dyn Contender>, why: &str) {
-    let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+    let response = contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed");
     assert!(
         matches!(response, Renewal::Gone),
         "the renewal should return `Gone` because {why}: {response:?}"
@@ -117,15 +117,18 @@ async fn lease_counts_from_before_the_request(t: Test, mode: Mode) {
     let client = t.client().await;
     let mut contender = contend(&client, t.request_with_mode(&key, mode));
     let before = now();
-    let Attempt::Granted { lease, .. } =
-        contender.attempt(Stage::Try, REQUEST_TIMEOUT).await.expect("attempt failed")
+    let Attempt::Granted { lease, .. } = contender
+        .attempt(Stage::Try, Deadline::after(REQUEST_TIMEOUT))
+        .await
+        .expect("attempt failed")
     else {
         panic!("a free key was not granted");
     };
     let after = now();
     assert!(before <= lease.sent && lease.sent <= after, "sent at {:?}", lease.sent);
     let before = now();
-    let Renewal::Extended(lease) = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed")
+    let Renewal::Extended(lease) =
+        contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed")
     else {
         panic!("a held claim was not renewed");
     };
@@ -176,13 +179,19 @@ async fn end_of_lease(
     let lease = if renewal {
         expect_grant(&mut contender, Stage::Try).await;
         // The first renewal may have to open a connection.
-        contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
-        match pause_after_polls(t, contender.renew(REQUEST_TIMEOUT), polls).await {
+        contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed");
+        match pause_after_polls(t, contender.renew(Deadline::after(REQUEST_TIMEOUT)), polls).await {
             Ok(Renewal::Extended(lease)) => lease,
             _ => return None,
         }
     } else {
-        match pause_after_polls(t, contender.attempt(Stage::Try, REQUEST_TIMEOUT), polls).await {
+        match pause_after_polls(
+            t,
+            contender.attempt(Stage::Try, Deadline::after(REQUEST_TIMEOUT)),
+            polls,
+        )
+        .await
+        {
             Ok(Attempt::Granted { lease, .. }) => lease,
             _ => return None,
         }
@@ -221,7 +230,8 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
     while now() < end {
         // Renew often, so that a slow request does not let the claim expire.
         tokio::time::sleep(t.short_ttl() / 6).await;
-        let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+        let response =
+            contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed");
         assert_unless_starved!(
             matches!(response, Renewal::Extended(_)),
             "a held claim was not renewed: {response:?}"
@@ -259,7 +269,7 @@ async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     t.wait_for_expiry().await;
-    let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+    let response = contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed");
     let is_gone = matches!(response, Renewal::Gone);
     let failure =
         format!("the renewal should return `Gone` because the claim has expired: {response:?}");
@@ -420,7 +430,7 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
     let after = now().since(start);
     assert_safe!(after + Duration::from_millis(5) >= linger, "free after {after:?} of {linger:?}");
     assert_eq!(
-        contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed"),
+        contender.linger(linger, Deadline::after(REQUEST_TIMEOUT)).await.expect("request failed"),
         Some(Released::NotFound)
     );
     assert!(next.is_held());
@@ -435,7 +445,7 @@ async fn incompatible_mode_is_a_configuration_error(t: Test) {
     let three = std::num::NonZeroU32::new(3).expect("zero limit");
     let mut other = contend(&b, t.request(&key).permit(three));
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
-        let response = other.attempt(stage, REQUEST_TIMEOUT).await;
+        let response = other.attempt(stage, Deadline::after(REQUEST_TIMEOUT)).await;
         let refused = matches!(response, Err(Error::Configuration(_)));
         assert_unless_starved!(
             refused,
@@ -457,7 +467,9 @@ async fn call_dropped_at_each_poll(t: Test, mode: Mode) {
     for polls in 0..100 {
         let mut contender = contend(&a, t.request_with_mode(&key, mode).ttl(t.long_ttl()));
         let attempt =
-            poll_times(contender.attempt(Stage::First, REQUEST_TIMEOUT), polls).await.cancel();
+            poll_times(contender.attempt(Stage::First, Deadline::after(REQUEST_TIMEOUT)), polls)
+                .await
+                .cancel();
         // Continue after an error, such as a briefly exhausted pool.
         let done = matches!(attempt, Some(Ok(Attempt::Granted { .. })));
         drop(attempt);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Contender, Stage};
+use lockkit_core::{BootInstant, Contender, Deadline, Stage};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::cases::case::case_group;
@@ -62,10 +62,10 @@ impl Operation {
         let timeout = stretched(OPERATION_TIMEOUT);
         match self {
             Self::Acquire | Self::RepeatedAcquire => {
-                let _ = claim.attempt(Stage::First, timeout).await;
+                let _ = claim.attempt(Stage::First, Deadline::after(timeout)).await;
             }
-            Self::Renewal => drop(claim.renew(timeout).await),
-            Self::Release => drop(claim.release(timeout).await),
+            Self::Renewal => drop(claim.renew(Deadline::after(timeout)).await),
+            Self::Release => drop(claim.release(Deadline::after(timeout)).await),
         }
         claim
     }
@@ -142,7 +142,7 @@ impl Trial {
         self.network.pass_requests();
         let mut claim = join(self.call).await;
         // This can fail if the claim's session or connection has ended, which also frees the claim.
-        let _ = claim.release(REQUEST_TIMEOUT).await;
+        let _ = claim.release(Deadline::after(REQUEST_TIMEOUT)).await;
         drop(claim);
 
         // Close while the proxies still exist, so that the client can end its session.

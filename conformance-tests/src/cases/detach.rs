@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::blocking::Lock;
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{
-    Contender, DistributedLock, Error, Guard, LockExt, Mode, Renewal, Resumption, Stage, Token,
+    Contender, Deadline, DistributedLock, Error, Guard, LockExt, Mode, Renewal, Resumption, Stage,
+    Token,
 };
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::extend::must_extend;
 use super::runtimes::on_a_thread;
 use crate::cases::case::{case_group, conflicting_mode};
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{
     acquire_within, assert_busy, assert_free, assert_safe, expect_error, expect_lost, has_waited,
     must_acquire, release, strictly_within, within,
@@ -140,7 +141,7 @@ async fn stale_ticket_does_not_affect_a_later_holder(t: Test, mode: Mode) {
 
 /// Returns the fencing token of the resumed claim, or `None` if the claim is gone.
 async fn send_resume(contender: &mut Box<dyn Contender>, from: &[Token]) -> Option<Option<u64>> {
-    match contender.resume(from, REQUEST_TIMEOUT).await.expect("resume failed") {
+    match contender.resume(from, Deadline::after(REQUEST_TIMEOUT)).await.expect("resume failed") {
         Resumption::Resumed { fence, .. } => Some(fence),
         Resumption::Gone => None,
     }
@@ -161,7 +162,7 @@ async fn shorter_ttl_of_a_resumed_claim_wakes_a_waiter(t: Test) {
     let token = old_claim.token;
     let mut old = holder.contend(old_claim);
     expect_grant(&mut old, Stage::First).await;
-    old.linger(t.long_ttl(), REQUEST_TIMEOUT).await.expect("linger failed");
+    old.linger(t.long_ttl(), Deadline::after(REQUEST_TIMEOUT)).await.expect("linger failed");
     let waiting = tokio::spawn(waiter.acquire(request));
     tokio::time::sleep(Duration::from_millis(4500)).await;
 
@@ -193,7 +194,7 @@ async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {
     let token = old_claim.token;
     let mut old = a.contend(old_claim);
     expect_grant(&mut old, Stage::First).await;
-    old.linger(t.long_ttl(), REQUEST_TIMEOUT).await.expect("linger failed");
+    old.linger(t.long_ttl(), Deadline::after(REQUEST_TIMEOUT)).await.expect("linger failed");
     let mut crashed = contend(&b, t.short_request_with_mode(&key, mode));
     assert!(send_resume(&mut crashed, &stored_tokens(&*old, token)).await.is_some());
     let conflicting = t.request_with_mode(&key, conflicting_mode(mode));
@@ -213,7 +214,7 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
     let ttl = old_claim.ttl;
     let mut old = a.contend(old_claim);
     let (fence, _) = expect_grant(&mut old, Stage::First).await;
-    old.linger(ttl, REQUEST_TIMEOUT).await.expect("linger failed");
+    old.linger(ttl, Deadline::after(REQUEST_TIMEOUT)).await.expect("linger failed");
     let from = stored_tokens(&*old, token);
 
     let mut new = contend(&b, request());
@@ -223,8 +224,10 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
         Some(fence),
         "a resume must be idempotent"
     );
-    old.renew(REQUEST_TIMEOUT).await.expect("renew failed");
-    old.linger(Duration::from_millis(1), REQUEST_TIMEOUT).await.expect("linger failed");
+    old.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renew failed");
+    old.linger(Duration::from_millis(1), Deadline::after(REQUEST_TIMEOUT))
+        .await
+        .expect("linger failed");
     send_release(&mut old).await;
     drop(old);
     assert_unless_starved!(close(&a).await, "the detaching client did not close");
@@ -245,7 +248,7 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
         send_release(&mut late).await;
     }
     send_release(&mut waiter).await;
-    let renewal = new.renew(REQUEST_TIMEOUT).await.expect("renew failed");
+    let renewal = new.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renew failed");
     assert_unless_starved!(
         matches!(renewal, Renewal::Extended(_)),
         "another token ended the resumed claim"

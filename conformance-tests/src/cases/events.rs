@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{DistributedLock, Event, EventKind, Events, LockExt, Which};
 use tokio::time::Instant;
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{expect_not_acquired, must_acquire, release, sleep_until, timed};
 use crate::fixture::context::{Test, WAIT_LIMIT, close};
 use crate::fixture::eventually::eventually;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use lockkit_core::blocking::Lock;
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Error, Guard, LossReason, Which};
 
 use super::cancel::MAX_POLLS;
 use super::runtimes::on_a_thread;
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{
     assert_busy, assert_excludes, assert_safe, expect_error, expect_lost, in_time, must_acquire,
     release, within,

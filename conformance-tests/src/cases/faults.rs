@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Faulty, LogEntry, Op, Outcome};
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Stage};
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Faulty, LogEntry, Op, Outcome};
 use crate::fixture::check::{
     assert_excludes, assert_safe, expect_error, expect_lost, in_time, must_acquire, release,
     sleep_until, timed, within,

@@ -4,11 +4,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockkit_core::testing::{Faulty, LogEntry, Op, Outcome};
 use lockkit_core::{DistributedLock, LockExt, Stage};
 use tokio::time::Instant;
 
 use crate::cases::case::case_group;
+use crate::faulty::{Faulty, LogEntry, Op, Outcome};
 use crate::fixture::check::{must_acquire, release, within};
 use crate::fixture::context::{Test, WAIT_LIMIT};
 use crate::fixture::eventually::eventually;

@@ -7,12 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use lockkit_core::blocking::Lock;
-use lockkit_core::support::possible_data_loss;
 use lockkit_core::{
-    Claim, Contender, Core, DistributedLock, Error, JobOutcome, Key, LockExt, Request, Result,
-    Schedule, ScheduleOutcome,
+    Admin, AdminOps, Claim, Contender, Core, Deadline, DistributedLock, Error, JobOutcome, Key,
+    LockExt, Memory, Request, Result, Schedule, ScheduleOutcome,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -95,7 +93,7 @@ pub(super) async fn assert_first_seen(t: &Test, client: &Client, key: &str, sche
     let call = || client.on_schedule(t.request(key), schedule, |_, _| async { Ok::<_, Error>(()) });
     let mut result = call().await;
     if let Err(error @ Error::Configuration(_)) = &result {
-        let loss = possible_data_loss(&**client, &Key::new(key).expect("invalid key")).await;
+        let loss = client.administer().possible_data_loss(key).await;
         assert!(loss.expect("request failed").is_some(), "the store is durable: {error}");
         result = call().await;
     }
@@ -188,7 +186,7 @@ async fn waiter_does_not_repeat_a_run_that_ends_in_the_next_period(t: Test) {
         tokio::time::sleep(Duration::from_millis(2)).await;
         // Move the first attempt back, so that the next period opens now.
         let [origin, _] = record_names(&key);
-        a.remove_watermark(&Key::new(&origin)?).await?;
+        a.administer().remove_watermark(&Key::new(&origin)?).await?;
         watermarks::raise(&a, &origin, unix_millis(SystemTime::now() - PERIOD * 9 / 10)).await;
         Ok::<_, Error>(())
     });
@@ -199,11 +197,11 @@ async fn waiter_does_not_repeat_a_run_that_ends_in_the_next_period(t: Test) {
 }
 
 /// A client that loses the reply to every other request of one kind.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct LossyRecords {
     inner: Client,
     loses_writes: bool,
-    lost_previous: AtomicBool,
+    lost_previous: Arc<AtomicBool>,
 }
 
 impl LossyRecords {
@@ -215,7 +213,6 @@ impl LossyRecords {
     }
 }
 
-#[async_trait]
 impl DistributedLock for LossyRecords {
     fn core(&self) -> &Core {
         self.inner.core()
@@ -225,16 +222,23 @@ impl DistributedLock for LossyRecords {
         self.inner.contend(claim)
     }
 
-    async fn ping(&self) -> Result<()> {
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        // The engine does not retry the calls of an in-memory client, so each loss reaches the job.
+        Some(Arc::new(self.clone()).into_admin(Memory::new().core()))
+    }
+}
+
+impl AdminOps for LossyRecords {
+    async fn ping(&self, _: Deadline) -> Result<()> {
         self.inner.ping().await
     }
 
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.reply(false, self.inner.watermark(name).await)
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        self.reply(false, self.inner.administer().until(deadline).watermark(name).await)
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.reply(true, self.inner.raise_watermark(name, value).await)
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        self.reply(true, self.inner.administer().until(deadline).raise_watermark(name, value).await)
     }
 }
 
@@ -242,7 +246,7 @@ async fn survives_lost_replies_about_its_record(t: Test) {
     let inner = t.client().await;
     for loses_writes in [false, true] {
         for key in due_jobs(&t, &inner).await {
-            let lost_previous = AtomicBool::new(false);
+            let lost_previous = Arc::default();
             let lossy: Client =
                 Arc::new(LossyRecords { inner: inner.clone(), loses_writes, lost_previous });
             assert_eq!(run(&lossy, t.request(&key)).await, JobOutcome::Ran(()));

@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkit_core::testing::Fault;
 use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
+use crate::faulty::Fault;
 use crate::fixture::check::{
     assert_excludes, assert_safe, expect_error, has_waited, must_acquire, release, within,
 };

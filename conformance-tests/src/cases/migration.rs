@@ -25,11 +25,11 @@ fn name(suffix: &str) -> Key {
 }
 
 async fn read(client: &Client, name: &Key) -> u64 {
-    client.watermark(name).await.expect("failed to read the watermark")
+    client.administer().watermark(name).await.expect("failed to read the watermark")
 }
 
 async fn raise(client: &Client, name: &Key, value: u64) {
-    client.raise_watermark(name, value).await.expect("failed to raise the watermark");
+    client.administer().raise_watermark(name, value).await.expect("failed to raise the watermark");
 }
 
 async fn a_watermark_only_increases(t: Test) {
@@ -44,7 +44,8 @@ async fn a_watermark_only_increases(t: Test) {
         raise(&writer, &mark, value).await;
         assert_eq!(read(&reader, &mark).await, expected, "after raising it to {value}");
     }
-    let error = expect_error(writer.raise_watermark(&mark, largest + 1).await, "an overflow");
+    let error =
+        expect_error(writer.administer().raise_watermark(&mark, largest + 1).await, "an overflow");
     assert!(matches!(error, Error::Configuration(_)), "{error}");
     assert_eq!(read(&reader, &name("/{é}")).await, 0, "another name has the same watermark");
     let elsewhere = t.in_fresh_namespace();

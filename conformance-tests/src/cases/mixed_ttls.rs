@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockkit_core::{Contender, Key, Mode, Released, Renewal, Request, Stage, Which};
+use lockkit_core::{Contender, Deadline, Key, Mode, Released, Renewal, Request, Stage, Which};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{assert_busy, must_acquire, release};
@@ -73,7 +73,10 @@ impl Pair {
                 assert_extended(&mut short, "the short-lived claim ended early").await;
             }
             Operation::Linger => {
-                short.linger(t.short_ttl(), REQUEST_TIMEOUT).await.expect("request failed");
+                short
+                    .linger(t.short_ttl(), Deadline::after(REQUEST_TIMEOUT))
+                    .await
+                    .expect("request failed");
             }
             Operation::Release => {
                 assert_eq_unless_starved!(send_release(&mut short).await, Released::Freed);
@@ -95,7 +98,7 @@ fn shorter_ttl(t: &Test) -> Duration {
 }
 
 async fn assert_extended(contender: &mut Box<dyn Contender>, why: &str) {
-    let renewal = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+    let renewal = contender.renew(Deadline::after(REQUEST_TIMEOUT)).await.expect("renewal failed");
     assert_unless_starved!(matches!(renewal, Renewal::Extended(_)), "{why}: {renewal:?}");
 }
 

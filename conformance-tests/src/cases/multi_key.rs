@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Faulty, Op};
 use lockkit_core::{Error, Guards, LockExt, LossReason, Mode, all};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Faulty, Op};
 use crate::fixture::check::{
     acquire_within, assert_busy, assert_excludes, assert_free, assert_safe, expect_error,
     expect_lost, must_acquire, release, timed, within,

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use lockkit_core::testing::Op;
 use lockkit_core::{Error, Guard, LockExt, Mode, Request, Stage};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -11,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::multi_key::delayed_client;
 use crate::cases::case::case_group;
+use crate::faulty::Op;
 use crate::fixture::check::{
     assert_safe, expect_error, expect_not_acquired, must_acquire, release, timed, within,
 };

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use lockkit_core::LockExt;
-use lockkit_core::testing::Op;
 
 use crate::cases::case::case_group;
+use crate::faulty::Op;
 use crate::fixture::check::{
     assert_busy, assert_excludes, assert_free, assert_safe, expect_lost, must_acquire,
     must_try_acquire, release, sleep_until, timed, within,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Attempt, LockExt, Released, Renewal, Stage};
+use lockkit_core::{Attempt, Deadline, LockExt, Released, Renewal, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
@@ -97,26 +97,35 @@ async fn repeated_requests_from_another_client_count_once(t: Test) {
     for _ in 0..3 {
         // Repeat each request, as `lockkit-core` does after a lost response.
         let mut again = contend(&b, request());
-        let response = again.attempt(Stage::Try, REQUEST_TIMEOUT).await.expect("attempt failed");
+        let response = again
+            .attempt(Stage::Try, Deadline::after(REQUEST_TIMEOUT))
+            .await
+            .expect("attempt failed");
         assert!(
             matches!(response, Attempt::Granted { .. }),
             "the owner could not re-enter: {response:?}"
         );
-        let response = again.attempt(Stage::Wait, REQUEST_TIMEOUT).await.expect("attempt failed");
+        let response = again
+            .attempt(Stage::Wait, Deadline::after(REQUEST_TIMEOUT))
+            .await
+            .expect("attempt failed");
         assert!(
             matches!(response, Attempt::Granted { .. }),
             "the repeated attempt was refused: {response:?}"
         );
-        assert_eq!(again.release(REQUEST_TIMEOUT).await.expect("release failed"), Released::Freed);
+        assert_eq!(
+            again.release(Deadline::after(REQUEST_TIMEOUT)).await.expect("release failed"),
+            Released::Freed
+        );
         for _ in 0..3 {
             assert_eq!(
-                again.release(REQUEST_TIMEOUT).await.expect("release failed"),
+                again.release(Deadline::after(REQUEST_TIMEOUT)).await.expect("release failed"),
                 Released::NotFound
             );
         }
         assert_busy(&*c, t.request(&key), "the owner's first claim is held").await;
         assert!(
-            matches!(again.renew(REQUEST_TIMEOUT).await, Ok(Renewal::Gone)),
+            matches!(again.renew(Deadline::after(REQUEST_TIMEOUT)).await, Ok(Renewal::Gone)),
             "the claim was released"
         );
     }

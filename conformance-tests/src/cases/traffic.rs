@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Mode, Request};
 use lockkit_measure::FlashSale;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{assert_busy, must_acquire, must_try_acquire, release, timed, within};
 use crate::fixture::context::{Client, Test, close};
 use crate::fixture::network::Network;

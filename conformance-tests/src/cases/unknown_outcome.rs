@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Faulty, LogEntry, Op};
 use lockkit_core::{DistributedLock, Error, LockExt, Stage};
 
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Faulty, LogEntry, Op};
 use crate::fixture::check::{
     assert_valid_for, expect_error, in_time, must_acquire, release, strictly_within, timed, within,
 };

@@ -1,6 +1,6 @@
 //! Listing, removing and reading many watermarks. The group `migration` covers raising them.
 
-use lockkit_core::Key;
+use lockkit_core::{Key, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::context::{Client, Test};
@@ -17,20 +17,25 @@ fn key(name: &str) -> Key {
 }
 
 pub(super) async fn read(client: &Client, name: &str) -> u64 {
-    client.watermark(&key(name)).await.expect("failed to read the watermark")
+    client.administer().watermark(&key(name)).await.expect("failed to read the watermark")
 }
 
 pub(super) async fn raise(client: &Client, name: &str, value: u64) {
-    client.raise_watermark(&key(name), value).await.expect("failed to raise the watermark");
+    client
+        .administer()
+        .raise_watermark(&key(name), value)
+        .await
+        .expect("failed to raise the watermark");
 }
 
 async fn remove(client: &Client, name: &str) -> bool {
-    client.remove_watermark(&key(name)).await.expect("failed to remove the watermark")
+    client.administer().remove_watermark(&key(name)).await.expect("failed to remove the watermark")
 }
 
 /// Returns the names that start with `prefix`, sorted.
 pub(super) async fn list(client: &Client, prefix: &str) -> Vec<String> {
-    let names = client.list_watermarks(prefix).await.expect("failed to list the watermarks");
+    let names =
+        client.administer().list_watermarks(prefix).await.expect("failed to list the watermarks");
     let mut names: Vec<_> = names.iter().map(|name| name.as_str().to_owned()).collect();
     names.sort();
     names
@@ -59,7 +64,7 @@ async fn are_listed_by_prefix_and_removed(t: Test) {
     // More names than one request holds, with gaps and repetitions.
     let wanted = names.iter().copied().chain(["missing"]).cycle().take(230);
     let expected: Vec<_> = wanted.clone().map(value_of).collect();
-    let values = reader.watermarks(&wanted.map(key).collect::<Vec<_>>()).await;
+    let values = reader.administer().watermarks(&wanted.map(key).collect::<Vec<_>>()).await;
     assert_eq!(values.expect("failed to read the watermarks"), expected);
     let elsewhere = t.in_fresh_namespace();
     let other = elsewhere.client().await;
@@ -95,7 +100,11 @@ async fn are_read_in_order(t: Test) {
     let mut values = vec![0];
     while values[0] < 15 {
         let has_ended = writing.is_finished();
-        values = reader.watermarks(&names.map(key)).await.expect("failed to read the watermarks");
+        values = reader
+            .administer()
+            .watermarks(&names.map(key))
+            .await
+            .expect("failed to read the watermarks");
         assert!(values.is_sorted(), "a value is older than one before it: {values:?}");
         assert!(!has_ended || values[0] == 15, "a write is missing: {values:?}");
         tokio::task::yield_now().await;

@@ -8,12 +8,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Guard, LockExt, Mode};
 use tokio::sync::Notify;
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{
     assert_busy, assert_free, assert_safe, expect_lost, release, strictly_within, within,
 };

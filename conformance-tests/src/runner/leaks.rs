@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, background_tasks, watchdog_entries};
+use lockkit_core::testing::{background_tasks, watchdog_entries};
 use lockkit_core::{Memory, blocking};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use crate::faulty::Fault;
 use crate::fixture::check::{must_acquire, poll_until_free, release};
 use crate::fixture::context::{Client, Test, Tracked, close};
 use crate::fixture::simulated::is_simulated;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
-use lockkit_core::Capabilities;
+use lockkit_core::{Capabilities, LockExt};
 
 use crate::cases::case::Case;
 use crate::fixture::child;
@@ -312,7 +312,7 @@ async fn describe(subject: &dyn Subject, template: &str) -> lockkit_core::Result
     let client = subject.connect(&parse_url(namespace.url())).await?;
     let capabilities = client.core().capabilities().clone();
     // Diagnostics are optional.
-    let servers = client.servers().await.unwrap_or_default();
+    let servers = client.administer().servers().await.unwrap_or_default();
     let version = servers.into_iter().find_map(|server| server.version);
     Ok(Description { capabilities, version })
 }

@@ -24,6 +24,9 @@ impl Core {
     /// The new core reports the warnings of its parts, and passes its credentials provider and its
     /// failover requirement on to them. A core can be a part of only one other core.
     ///
+    /// The client's [`AdminOps`](crate::AdminOps) run in the caller's task, without retries, because
+    /// they only call those of the parts.
+    ///
     /// Its default [name](Self::name) is that of the first part, so that [`all`](crate::all) orders
     /// it like a client of that part alone.
     pub fn combined(
@@ -31,7 +34,7 @@ impl Core {
         settings: Settings,
         parts: &[(&'static str, &Self)],
     ) -> Self {
-        let core = Self::new(capabilities, settings);
+        let core = Self::new(capabilities, settings).without_requests();
         core.0.parts.get_or_init(|| parts.iter().map(|(_, part)| (*part).clone()).collect());
         if let Some((_, first)) = parts.first() {
             core.client().inherit_name(first.name());
@@ -53,6 +56,17 @@ impl Core {
     /// Call it before that provider is set.
     pub fn keep_own_credentials(&self) {
         self.0.own_credentials.store(true, Ordering::Release);
+    }
+
+    /// Declares that the client sends no requests of its own, because it is in memory or combined.
+    pub(crate) fn without_requests(self) -> Self {
+        self.0.sends_requests.store(false, Ordering::Relaxed);
+        self
+    }
+
+    /// Whether the client's administrative operations need the background runtime, admission and retries.
+    pub(crate) fn sends_requests(&self) -> bool {
+        self.0.sends_requests.load(Ordering::Relaxed)
     }
 
     pub(super) fn parts(&self) -> &[Self] {

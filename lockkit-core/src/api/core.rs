@@ -51,6 +51,8 @@ pub(crate) struct Inner {
     pub(crate) batched: BatchCounter,
     pub(super) store_clock: Mutex<Option<ClockSample>>,
     is_read_only: AtomicBool,
+    /// See [`Core::sends_requests`].
+    pub(super) sends_requests: AtomicBool,
     pub(super) failover_safety: FailoverSafety,
     pub(super) connect_timeout: OnceLock<Duration>,
     pub(super) credentials: Mutex<Option<Arc<CredentialsCache>>>,
@@ -91,6 +93,7 @@ impl Core {
             batched: BatchCounter::default(),
             store_clock: Mutex::default(),
             is_read_only: AtomicBool::new(false),
+            sends_requests: AtomicBool::new(true),
             failover_safety: FailoverSafety::default(),
             connect_timeout: OnceLock::new(),
             credentials: Mutex::default(),

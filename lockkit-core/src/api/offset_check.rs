@@ -9,10 +9,10 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use super::{Core, DistributedLock};
+use super::{Administrator, Core, DistributedLock};
 use crate::backend::FenceOffset;
 use crate::runtime::background;
-use crate::types::{Check, Fencing, Finding, Key, Result};
+use crate::types::{Check, Fencing, Finding, Result};
 
 const NAME: &str = "migration-offset";
 
@@ -30,12 +30,12 @@ impl RefUnwindSafe for OffsetCheck {}
 /// Records that the clients of this store use `offset`.
 ///
 /// # Errors
-/// Any error of [`DistributedLock::raise_watermark`].
+/// Any error of [`Administrator::raise_watermark`].
 ///
 /// # Cancel safety
 /// If cancelled, the write may still take effect.
 pub async fn record_fence_offset(lock: &dyn DistributedLock, offset: FenceOffset) -> Result<()> {
-    lock.raise_watermark(&Key::new(NAME)?, offset.get()).await
+    Administrator::new(lock).raise_watermark(NAME, offset.get()).await
 }
 
 /// Makes `lock` run [`Core::check_fence_offset`] after its first grant, unless it has run before.
@@ -91,7 +91,7 @@ async fn compare_offset(lock: &dyn DistributedLock) -> Result<()> {
         }
         return record_fence_offset(lock, offset).await;
     }
-    let recorded = lock.watermark(&Key::new(NAME)?).await?;
+    let recorded = Administrator::new(lock).watermark(NAME).await?;
     if recorded != 0 {
         let cause = format!(
             "the URL has no `fence_offset`, but locks in this store use `fence_offset={recorded}`, \

@@ -13,10 +13,6 @@ use crate::util::fast_hash;
 /// Longer than any operation, and within the range of every platform's `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(400 * 24 * 3600);
 
-tokio::task_local! {
-    static CURRENT: Deadline;
-}
-
 /// The end and the priority of one operation, which may take several requests.
 ///
 /// A request may use all the time that is left. `op_timeout` only decides when it also tries
@@ -83,11 +79,7 @@ impl Deadline {
     pub fn restarted(self) -> Self {
         Self { end: Instant::now() + self.timeout, ..self }
     }
-}
 
-/// For lockkit's own crates.
-#[doc(hidden)]
-impl Deadline {
     /// Ends `timeout` from now, and has the priority of an acquire.
     pub fn new(timeout: Duration, op_timeout: Duration) -> Self {
         let timeout = timeout.min(MAX_TIMEOUT);
@@ -95,11 +87,14 @@ impl Deadline {
         Self { end: Instant::now() + timeout, timeout, op_timeout: op_timeout.min(timeout), rank }
     }
 
-    /// For a call of a [`Contender`](super::Contender) method.
+    /// Ends `timeout` from now. A [`Contender`](super::Contender) adds the `op_timeout` of its claim.
+    pub fn after(timeout: Duration) -> Self {
+        Self::new(timeout, timeout)
+    }
+
+    /// Ends `timeout` from now, for a request that a backend starts by itself for `claim`.
     pub fn for_claim(claim: &Claim, timeout: Duration) -> Self {
-        let mut deadline = Self::new(timeout, claim.op_timeout);
-        deadline.rank.key = Some(fast_hash(claim.key.as_str()));
-        deadline
+        Self::after(timeout).assigned_to(claim, Priority::Acquire)
     }
 
     /// Sets the priority, for background work or a step that differs from its operation.
@@ -137,18 +132,10 @@ impl Deadline {
         self.at_most(self.remaining().saturating_sub(self.op_timeout / 8))
     }
 
-    /// Lets the [`Admin`](super::Admin) calls of `future` use this deadline instead of `op_timeout`.
-    /// It reaches them through any wrapper of the client, but not through a spawned task.
-    ///
-    /// # Cancel safety
-    /// As cancel-safe as `future`.
-    pub fn scope<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(self, future)
-    }
-
-    /// The deadline of the enclosing [`scope`](Self::scope).
-    pub(crate) fn current() -> Option<Self> {
-        CURRENT.try_with(|deadline| *deadline).ok()
+    /// Keeps the end, and takes the `op_timeout` and the key of `claim`.
+    pub(crate) fn assigned_to(self, claim: &Claim, priority: Priority) -> Self {
+        let rank = Rank { priority, key: Some(fast_hash(claim.key.as_str())) };
+        Self { op_timeout: claim.op_timeout.min(self.timeout), rank, ..self }
     }
 
     /// The deadline of a batch that is sent now, and belongs to no key.

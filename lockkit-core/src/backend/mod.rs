@@ -1,7 +1,8 @@
 //! What the engine exchanges with backends, and the parts that they share.
 
-mod admin;
 mod batch;
+mod claim;
+mod claim_ops;
 mod claim_pool;
 mod connection_slot;
 mod contender;
@@ -22,16 +23,15 @@ pub mod url;
 mod wake;
 mod watermark;
 
-pub use self::admin::Admin;
-pub(crate) use self::admin::unsupported;
 pub use self::batch::{
     Batch, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewalBatcher, RenewalOps,
 };
 pub(crate) use self::batch::{BatchCounter, while_dropping_guard};
+pub use self::claim::{Attempt, Claim, Lease, Renewal, Resumption, Watched};
+pub use self::claim_ops::ClaimOps;
 pub use self::claim_pool::ClaimPool;
 pub use self::connection_slot::ConnectionSlot;
-pub(crate) use self::contender::cannot_resume;
-pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};
+pub use self::contender::Contender;
 pub(crate) use self::credentials::CredentialsCache;
 pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};
 pub use self::deadline::Deadline;

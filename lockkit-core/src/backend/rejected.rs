@@ -2,34 +2,39 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
-
-use super::{Attempt, BackendError, Contender, Outcome, Renewal, Resumption};
+use super::{
+    Attempt, BackendError, Claim, ClaimOps, Contender, Deadline, Outcome, Renewal, Resumption,
+};
 use crate::types::{Error, Released, Result, Stage, Token};
 
 /// Returns a [`Contender`] whose attempts fail with `error`, without a request to the store.
-pub fn rejected(error: &Error) -> Box<dyn Contender> {
-    Box::new(Rejected(BackendError::from_error(error, Outcome::NotSent)))
+pub fn rejected(claim: Claim, error: &Error) -> Box<dyn Contender> {
+    Rejected { claim, error: BackendError::from_error(error, Outcome::NotSent) }.into_contender()
 }
 
-#[derive(Debug)]
-struct Rejected(BackendError<()>);
+struct Rejected {
+    claim: Claim,
+    error: BackendError<()>,
+}
 
-#[async_trait]
-impl Contender for Rejected {
-    async fn attempt(&mut self, _stage: Stage, _timeout: Duration) -> Result<Attempt> {
-        Err(self.0.clone().into())
+impl ClaimOps for Rejected {
+    fn claim(&self) -> &Claim {
+        &self.claim
     }
 
-    async fn resume(&mut self, _from: &[Token], _timeout: Duration) -> Result<Resumption> {
-        Err(self.0.clone().into())
+    async fn attempt(&mut self, _: Stage, _: Deadline) -> Result<Attempt> {
+        Err(self.error.clone().into())
     }
 
-    async fn renew(&mut self, _timeout: Duration) -> Result<Renewal> {
+    async fn resume(&mut self, _: &[Token], _: Deadline) -> Result<Resumption> {
+        Err(self.error.clone().into())
+    }
+
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         Ok(Renewal::Gone)
     }
 
-    async fn release(&mut self, _timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         Ok(Released::NotFound)
     }
 

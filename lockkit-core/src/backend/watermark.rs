@@ -2,7 +2,7 @@
 
 use crate::types::{Error, Result};
 
-/// Checks the value of a [watermark](crate::DistributedLock::watermark), and converts it for a
+/// Checks the value of a [watermark](crate::AdminOps::watermark), and converts it for a
 /// signed column.
 ///
 /// # Errors

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::LiveClaim;
 use super::admission::Slot;
 use super::claim::State;
-use crate::backend::{Attempt, Contender, Lease, Renewal, Resumption};
+use crate::backend::{Attempt, Contender, Deadline, Lease, Renewal, Resumption};
 use crate::machine::admission::Decision;
 use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
@@ -131,13 +131,14 @@ async fn call(
     operation: Operation,
     timeout: Duration,
 ) -> Result<Response> {
+    let deadline = Deadline::after(timeout);
     Ok(match operation {
         Operation::Attempt(stage) => {
             let attempt = match &live.ticket {
                 Some(ticket) => {
-                    as_attempt(contender.resume(&ticket.tokens, timeout).await?, ticket)?
+                    as_attempt(contender.resume(&ticket.tokens, deadline).await?, ticket)?
                 }
-                None => contender.attempt(stage, timeout).await?,
+                None => contender.attempt(stage, deadline).await?,
             };
             match attempt {
                 Attempt::Granted { fence, lease } => {
@@ -150,12 +151,12 @@ async fn call(
                 }
             }
         }
-        Operation::Renew => Response::Renewal(contender.renew(timeout).await?),
-        Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
+        Operation::Renew => Response::Renewal(contender.renew(deadline).await?),
+        Operation::Release => Response::Release(Some(contender.release(deadline).await?)),
         Operation::Linger(remaining) => {
-            let mut released = contender.linger(remaining, timeout).await?;
+            let mut released = contender.linger(remaining, deadline).await?;
             if contender.stored_tokens().contains(&Token::UNRESUMABLE) && live.refuse_detach() {
-                released = contender.release(timeout).await.map(Some)?;
+                released = contender.release(deadline.restarted()).await.map(Some)?;
             }
             Response::Release(released)
         }

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Client;
-use crate::backend::{Claim, Contender, Settings, Wake, Watched};
+use crate::backend::{Claim, Contender, Deadline, Settings, Wake, Watched};
 use crate::machine::admission::{Demand, Priority, Rank};
 use crate::machine::queue::quiet_interval;
 use crate::machine::timing;
@@ -246,7 +246,8 @@ impl Task {
             ttl: self.claim.ttl,
         };
         let slot = self.client.admit(demand).await?;
-        let result = tokio::time::timeout(timeout, slot.run(self.contender.watch(timeout))).await;
+        let deadline = Deadline::after(timeout);
+        let result = deadline.limit(slot.run(self.contender.watch(deadline))).await;
         result.unwrap_or_else(|_| Err(Error::unavailable("the store did not respond")))
     }
 

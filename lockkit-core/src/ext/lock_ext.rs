@@ -15,7 +15,7 @@ use super::with::with;
 use super::{AcquireAll, FillOptions, Observer, all, collect_bounded};
 #[cfg(feature = "schedule")]
 use super::{Occurrence, Schedule};
-use crate::api::{Acquire, DistributedLock, Guard, Interrupted, TryAcquire};
+use crate::api::{Acquire, Administrator, DistributedLock, Guard, Interrupted, TryAcquire};
 use crate::events::Subscriber;
 use crate::types::{Error, Key, Request, Result};
 
@@ -57,7 +57,7 @@ pub trait LockExt: DistributedLock {
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
     fn try_acquire(&self, request: impl Into<Request>) -> TryAcquire {
-        self.try_acquire_with(request.into())
+        TryAcquire::new(self.acquire_with(request.into().timeout(Duration::ZERO)))
     }
 
     /// Acquires a shared (read) lock.
@@ -342,7 +342,7 @@ pub trait LockExt: DistributedLock {
     /// For a run on a schedule, this is the time of its occurrence.
     ///
     /// # Errors
-    /// Same as [`watermark`](DistributedLock::watermark).
+    /// Same as [`watermark`](crate::Administrator::watermark).
     ///
     /// # Cancel safety
     /// Cancel-safe.
@@ -382,7 +382,7 @@ pub trait LockExt: DistributedLock {
     /// read, the job is listed with a [`holder_error`](JobStatus::holder_error).
     ///
     /// # Errors
-    /// Any error of [`list_watermarks`](DistributedLock::list_watermarks) or
+    /// Any error of [`list_watermarks`](crate::Administrator::list_watermarks) or
     /// [`ping`](DistributedLock::ping).
     ///
     /// # Cancel safety
@@ -396,7 +396,7 @@ pub trait LockExt: DistributedLock {
     /// again, so it skips an occurrence that is more than five minutes old.
     ///
     /// # Errors
-    /// Same as [`remove_watermark`](DistributedLock::remove_watermark).
+    /// Same as [`remove_watermark`](crate::Administrator::remove_watermark).
     ///
     /// # Cancel safety
     /// If cancelled after the first poll, part of the record may be deleted. It is safe to repeat.
@@ -635,6 +635,11 @@ pub trait LockExt: DistributedLock {
     /// Delivers this client's future events to `subscriber`, such as `Metrics` or `Traces`.
     fn subscribe(&self, subscriber: impl Subscriber) {
         self.core().subscribe(subscriber);
+    }
+
+    /// Returns the administrative operations, which include diagnostics and watermarks. Performs no I/O.
+    fn administer(&self) -> Administrator<'_> {
+        Administrator::new(self)
     }
 
     /// Rejects new claims, ends the campaigns of [followers](Self::lead), and waits up to `deadline` for

@@ -1,12 +1,10 @@
 //! Inspection, forced release and watermarks in the in-memory store.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use async_trait::async_trait;
 
 use super::shared::SharedStore;
-use crate::backend::Admin;
+use crate::api::AdminOps;
+use crate::backend::Deadline;
 use crate::types::{Cursor, Holder, Key, Page, Result, Which};
 
 /// The number of keys that `list` scans per page.
@@ -17,17 +15,12 @@ pub(super) struct MemoryAdmin {
     pub(super) fair: bool,
 }
 
-#[async_trait]
-impl Admin for MemoryAdmin {
-    fn is_called_directly(&self) -> bool {
-        true
-    }
-
-    async fn ping(&self, _: Duration) -> Result<()> {
+impl AdminOps for MemoryAdmin {
+    async fn ping(&self, _: Deadline) -> Result<()> {
         self.store.access().map(drop)
     }
 
-    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
+    async fn inspect(&self, key: &Key, _: Deadline) -> Result<Option<Holder>> {
         let (mut store, now) = self.store.access()?;
         let mut holder = store.inspect(key, now);
         if self.fair
@@ -38,34 +31,34 @@ impl Admin for MemoryAdmin {
         Ok(holder)
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Deadline) -> Result<Page> {
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let (store, now) = self.store.access()?;
         let scanned = store.names(prefix, from, PAGE_SIZE, now);
         Ok(Page::in_order(scanned, PAGE_SIZE))
     }
 
-    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, _: Deadline) -> Result<bool> {
         let (mut store, now) = self.store.access()?;
         Ok(store.force_release(key, which, now))
     }
 
-    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
+    async fn watermark(&self, name: &Key, _: Deadline) -> Result<u64> {
         Ok(self.store.access()?.0.watermarks.get(name).copied().unwrap_or(0))
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Deadline) -> Result<()> {
         let (mut store, _) = self.store.access()?;
         let watermark = store.watermarks.entry(name.clone()).or_default();
         *watermark = value.max(*watermark);
         Ok(())
     }
 
-    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
+    async fn remove_watermark(&self, name: &Key, _: Deadline) -> Result<bool> {
         Ok(self.store.access()?.0.watermarks.remove(name).is_some())
     }
 
-    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
+    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Deadline) -> Result<Page> {
         let (store, _) = self.store.access()?;
         let names = store.watermarks.keys().filter(|name| name.as_str().starts_with(prefix));
         Ok(Page::new(names.cloned().collect(), None))

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::ClaimOps;
-use crate::backend::{Attempt, Claim, Deadline, Lease, Renewal, Resumption, Watched};
+use crate::backend::{Attempt, Claim, ClaimOps, Deadline, Lease, Renewal, Resumption, Watched};
 use crate::memory::shared::SharedStore;
 use crate::memory::store::{AttemptResult, WaitPolicy};
 use crate::types::{Released, Result, Stage, Token};

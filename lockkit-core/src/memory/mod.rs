@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use crate::api::{ClaimOps, Core, Descriptor, DistributedLock};
+use crate::api::{Admin, AdminOps, Core, Descriptor, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
-use crate::backend::{Admin, Claim, Contender, Settings};
+use crate::backend::{Claim, ClaimOps, Contender, Settings};
 use crate::types::{Capabilities, Consistency, Failover, Fencing, LeaseKind, Result};
 use crate::util::Mutex;
 use admin::MemoryAdmin;
@@ -82,7 +82,8 @@ impl Memory {
     /// Creates a client of a new store, with the given settings and clock.
     #[cfg(feature = "testing")]
     pub fn with(settings: Settings, clock: crate::Clock) -> Self {
-        Self { core: Core::with_clock(CAPABILITIES, settings, clock), store: Arc::default() }
+        let core = Core::with_clock(CAPABILITIES, settings, clock).without_requests();
+        Self { core, store: Arc::default() }
     }
 
     /// Creates a client of a new store that serves waiters in FIFO order.
@@ -94,7 +95,8 @@ impl Memory {
     fn from_store(store: Arc<SharedStore>, fair: bool, settings: Settings) -> Self {
         let mut capabilities = CAPABILITIES.clone();
         capabilities.fair = fair;
-        Self { core: Core::with_scheduler(capabilities, settings, store.clock.clone()), store }
+        let core = Core::with_scheduler(capabilities, settings, store.clock.clone());
+        Self { core: core.without_requests(), store }
     }
 
     /// Returns the number of holders and registered waiters across all keys.
@@ -135,6 +137,6 @@ impl DistributedLock for Memory {
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         let fair = self.core.capabilities().fair;
-        Some(Arc::new(MemoryAdmin { store: Arc::clone(&self.store), fair }))
+        Some(Arc::new(MemoryAdmin { store: Arc::clone(&self.store), fair }).into_admin(&self.core))
     }
 }

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use super::Memory;
 use super::shared::SharedStore;
-use crate::api::{Core, DistributedLock};
-use crate::backend::{Admin, Claim, Contender, Settings};
+use crate::api::{Admin, Core, DistributedLock};
+use crate::backend::{Claim, Contender, Settings};
 use crate::runtime::{Scheduler, TokioTime};
 use crate::types::{Error, Key, Result, Which};
 use crate::util::Mutex;

@@ -35,10 +35,7 @@
 #[cfg(feature = "tls")]
 pub mod tls;
 
-pub use crate::api::{
-    GracePeriod, SHORT_GRACE_PERIOD, possible_data_loss, read_watermarks, record_fence_offset,
-    schedule_offset_check,
-};
+pub use crate::api::{GracePeriod, SHORT_GRACE_PERIOD, record_fence_offset, schedule_offset_check};
 pub use crate::backend::{
     BackendError, Batch, BatchKind, Batched, BatchedBy, Batcher, ClaimPool, ConnectionSlot,
     Disconnect, ErrorClass, Identity, Incarnation, Listener, Liveness, OnDemand, Outcome, Pending,

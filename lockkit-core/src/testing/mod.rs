@@ -1,8 +1,6 @@
 //! Utilities for testing backends and code that uses locks.
 
-mod faulty;
-
-pub use faulty::{Fault, Faulty, LogEntry, Op, Outcome};
+use std::time::Duration;
 
 use crate::api::Core;
 use crate::backend::Settings;
@@ -33,9 +31,18 @@ pub fn now(core: &Core) -> BootInstant {
     core.scheduler().now()
 }
 
+/// Waits for `time` on the clock of `core`.
+///
+/// # Cancel safety
+/// Cancel-safe.
+pub async fn sleep(core: &Core, time: Duration) {
+    core.scheduler().sleep_until(now(core) + time).await;
+}
+
 /// Creates a core that shares the clock of `other`, which is simulated for a [`TestLock`].
 pub fn core_on_clock_of(other: &Core, capabilities: Capabilities, settings: Settings) -> Core {
-    Core::with_scheduler(capabilities, settings, other.scheduler().clone())
+    let core = Core::with_scheduler(capabilities, settings, other.scheduler().clone());
+    if other.sends_requests() { core } else { core.without_requests() }
 }
 
 /// Makes the client send every acquire, renewal and release that a batch can serve as a batch, even of

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Deref;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -80,6 +81,15 @@ impl FromStr for Key {
     /// Same as [`Key::new`].
     fn from_str(name: &str) -> Result<Self> {
         Self::new(name)
+    }
+}
+
+/// Lets a `&Key` be passed where a method takes a key as text.
+impl Deref for Key {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
     }
 }
 

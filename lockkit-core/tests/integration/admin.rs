@@ -1,14 +1,13 @@
-//! What the engine adds around a backend's `Admin`.
+//! What the engine adds around a backend's `AdminOps`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::support::{read_watermarks, rejected};
+use lockkit_core::support::rejected;
 use lockkit_core::{
-    Admin, Capabilities, Claim, Contender, Core, Cursor, DistributedLock, Error, FenceOffset,
-    Fencing, Holder, Key, Memory, Mode, Page, Result, Server, Settings, Which,
+    Admin, AdminOps, Capabilities, Claim, Contender, Core, Cursor, Deadline, DistributedLock,
+    Error, FenceOffset, Fencing, Holder, Key, LockExt, Memory, Mode, Page, Result, Settings, Which,
     on_background_runtime,
 };
 
@@ -21,7 +20,6 @@ const FENCE: u64 = 7;
 #[derive(Debug, Default)]
 struct Store {
     failures: u32,
-    limits_its_requests: bool,
     requests: AtomicU32,
 }
 
@@ -35,57 +33,44 @@ impl Store {
     }
 }
 
-#[async_trait]
-impl Admin for Store {
-    async fn ping(&self, timeout: Duration) -> Result<()> {
-        if !self.limits_its_requests {
-            std::future::pending::<()>().await;
-        }
-        tokio::time::sleep(timeout * 3).await;
+impl AdminOps for Store {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
+        tokio::time::sleep(deadline.timeout() * 3).await;
         Ok(())
     }
 
-    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
-        tokio::time::sleep(timeout * 3).await;
-        Ok(vec![Server::new("slow")])
-    }
-
-    async fn inspect(&self, _: &Key, _: Duration) -> Result<Option<Holder>> {
+    async fn inspect(&self, _: &Key, _: Deadline) -> Result<Option<Holder>> {
         let mut holder = Holder::new(Mode::Exclusive);
         holder.fence = Some(FENCE);
         self.request().map(|()| Some(holder))
     }
 
-    async fn force_release(&self, _: &Key, which: Which, _: Duration) -> Result<bool> {
+    async fn force_release(&self, _: &Key, which: Which, _: Deadline) -> Result<bool> {
         self.request().map(|()| which == Which::Fence(FENCE))
     }
 
     /// Gives up just before the timeout, as SQLite does on a locked file.
-    async fn watermark(&self, _: &Key, timeout: Duration) -> Result<u64> {
+    async fn watermark(&self, _: &Key, deadline: Deadline) -> Result<u64> {
         self.request()?;
-        tokio::time::sleep(timeout * 9 / 10).await;
+        tokio::time::sleep(deadline.timeout() * 9 / 10).await;
         Err(Error::unavailable("the file is locked"))
     }
 
     /// Omits the first value.
-    async fn watermarks(&self, names: &[Key], _: Duration) -> Result<Vec<u64>> {
+    async fn watermarks(&self, names: &[Key], _: Deadline) -> Result<Vec<u64>> {
         Ok(vec![1; names.len() - 1])
     }
 
-    async fn raise_watermark(&self, _: &Key, _: u64, _: Duration) -> Result<()> {
+    async fn raise_watermark(&self, _: &Key, _: u64, _: Deadline) -> Result<()> {
         self.request()
     }
 
-    async fn list_watermarks(&self, _: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+    async fn list_watermarks(&self, _: &str, from: Option<&Cursor>, _: Deadline) -> Result<Page> {
         Ok(match from.map(Cursor::as_bytes) {
             None => Page::new(vec![key("a")], Some(Cursor::new("empty"))),
             Some(b"empty") => Page::new(Vec::new(), Some(Cursor::new("last"))),
             Some(_) => Page::new(vec![key("b")], None),
         })
-    }
-
-    fn timeout_error(&self, _: Duration) -> Option<Error> {
-        (!self.limits_its_requests).then(|| Error::unavailable("cancelled"))
     }
 }
 
@@ -112,12 +97,12 @@ impl DistributedLock for Client {
         &self.0
     }
 
-    fn contend(&self, _: Claim) -> Box<dyn Contender> {
-        rejected(&Error::unavailable("no claims"))
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        rejected(claim, &Error::unavailable("no claims"))
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(self.1.clone())
+        Some(Arc::clone(&self.1).into_admin(&self.0))
     }
 }
 
@@ -143,14 +128,18 @@ async fn a_forced_release_is_not_repeated_but_a_read_is() {
 }
 
 #[tokio::test]
-async fn a_method_is_cancelled_unless_it_limits_its_own_requests() {
-    let client = |limits_its_requests| {
-        let store = Store { limits_its_requests, ..Store::default() };
-        Client::new(store, |_, settings| settings.op_timeout = Some(TIMEOUT))
-    };
-    assert!(client(false).ping().await.unwrap_err().to_string().contains("cancelled"));
-    assert_eq!(client(false).servers().await.unwrap().len(), 1);
-    client(true).ping().await.unwrap();
+async fn a_method_that_overruns_its_deadline_is_not_cancelled() {
+    let client = Client::new(Store::default(), |_, settings| settings.op_timeout = Some(TIMEOUT));
+    client.ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_key_may_be_text_but_must_be_valid() {
+    let client = Client::new(Store::default(), |_, _| {});
+    assert!(client.inspect("k").await.unwrap().is_some());
+    assert!(matches!(client.inspect("").await, Err(Error::Configuration(_))));
+    assert!(matches!(client.force_release("", Which::Whoever).await, Err(Error::Configuration(_))));
+    assert_eq!(client.requests(), 1);
 }
 
 #[tokio::test]
@@ -158,7 +147,7 @@ async fn a_failure_just_before_the_timeout_is_not_repeated() {
     let client = Client::new(Store::default(), |_, settings| {
         settings.op_timeout = Some(TIMEOUT * 20);
     });
-    client.watermark(&key("k")).await.unwrap_err();
+    client.administer().watermark(&key("k")).await.unwrap_err();
     assert_eq!(client.requests(), 1);
 }
 
@@ -171,22 +160,25 @@ async fn invalid_calls_do_not_reach_the_backend() {
     assert!(matches!(client.inspect(&key).await, Err(Error::Unsupported(_))));
     let by_fence = client.force_release(&key, Which::Fence(FENCE)).await;
     assert!(matches!(by_fence, Err(Error::Unsupported(_))));
-    assert!(matches!(client.raise_watermark(&key, u64::MAX).await, Err(Error::Configuration(_))));
-    assert!(matches!(client.remove_watermark(&key).await, Err(Error::Unsupported(_))));
+    assert!(matches!(
+        client.administer().raise_watermark(&key, u64::MAX).await,
+        Err(Error::Configuration(_))
+    ));
+    assert!(matches!(client.administer().remove_watermark(&key).await, Err(Error::Unsupported(_))));
     assert_eq!(client.requests(), 0);
 }
 
 #[tokio::test]
 async fn a_listing_of_watermarks_follows_every_cursor() {
     let client = Client::new(Store::default(), |_, _| {});
-    assert_eq!(client.list_watermarks("").await.unwrap(), [key("a"), key("b")]);
+    assert_eq!(client.administer().list_watermarks("").await.unwrap(), [key("a"), key("b")]);
 }
 
 /// A missing value would be read as zero, and a job would run again.
 #[tokio::test]
 async fn an_incomplete_read_of_watermarks_is_an_error() {
     let client = Client::new(Store::default(), |_, _| {});
-    assert!(read_watermarks(&client, &[]).await.unwrap().is_empty());
-    let error = read_watermarks(&client, &[key("a"), key("b")]).await.unwrap_err();
+    assert!(client.administer().watermarks(&[]).await.unwrap().is_empty());
+    let error = client.administer().watermarks(&[key("a"), key("b")]).await.unwrap_err();
     assert!(matches!(error, Error::Configuration(_)), "{error:?}");
 }

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use crate::common::{Fixture, LIMIT, MS, assert_no_tasks, poll_up_to, real_fixture, timed};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
+use conformance_tests::faulty::{Fault, LogEntry, Op, Outcome};
 use conformance_tests::is_on_time;
-use lockkit_core::testing::{Fault, LogEntry, Op, Outcome, watchdog_entries};
+use lockkit_core::testing::watchdog_entries;
 use lockkit_core::{Acquire, DistributedLock, LockExt, Memory, Request, Stage};
 use tokio::task::JoinSet;
 

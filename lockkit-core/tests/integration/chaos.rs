@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use crate::common::{LIMIT, MS, poll_up_to};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Faulty, Op, background_tasks, watchdog_entries};
+use conformance_tests::faulty::{Fault, Faulty, Op};
+use lockkit_core::testing::{background_tasks, watchdog_entries};
 use lockkit_core::{DistributedLock, Guard, LockExt, Memory, Request, Stage};
 
 const KEYS: usize = 3;

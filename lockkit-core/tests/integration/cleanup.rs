@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op, TestLock};
+use conformance_tests::faulty::{Fault, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{
-    Attempt, Contender, DistributedLock, Error, LockExt, Memory, Released, Renewal, Request,
-    Result, Stage, Which,
+    Attempt, Claim, ClaimOps, Contender, Deadline, DistributedLock, Error, LockExt, Memory,
+    Released, Renewal, Request, Result, Stage, Which,
 };
 
 use crate::common::{LIMIT, MS, fixture, timed};
@@ -77,18 +77,21 @@ impl Drop for DropProbe {
     }
 }
 
-#[async_trait]
-impl Contender for DropProbe {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        self.0.attempt(stage, timeout).await
+impl ClaimOps for DropProbe {
+    fn claim(&self) -> &Claim {
+        self.0.claim()
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        self.0.renew(timeout).await
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        self.0.attempt(stage, deadline).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        self.0.release(timeout).await
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        self.0.renew(deadline).await
+    }
+
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        self.0.release(deadline).await
     }
 }
 
@@ -100,7 +103,7 @@ fn a_contender_is_dropped_in_a_runtime_even_if_the_caller_has_none() {
     let mut acquire = || {
         let probe = |claim| DropProbe(memory.contend(claim), Arc::clone(&in_runtime));
         let request = Request::new("k").timeout(Duration::ZERO);
-        let mut acquire = memory.core().acquire(request, |claim| Box::new(probe(claim)));
+        let mut acquire = memory.core().acquire(request, |claim| probe(claim).into_contender());
         std::pin::Pin::new(&mut acquire).poll(&mut context)
     };
     let holder = acquire();

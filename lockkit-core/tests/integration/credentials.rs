@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op};
+use conformance_tests::faulty::{Fault, Op};
 use lockkit_core::url::Login;
 use lockkit_core::{
     Core, Credentials, CredentialsError, DistributedLock, Error, LockExt, Memory, Request, Stage,

@@ -4,7 +4,8 @@ use std::error::Error as StdError;
 use std::future::pending;
 
 use crate::common::{LIMIT, MS, fixture};
-use lockkit_core::testing::{Fault, Op, TestLock};
+use conformance_tests::faulty::{Fault, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{Error, LockExt, Stage};
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::{LIMIT, MS, fixture, poll_up_to};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op};
+use conformance_tests::faulty::{Fault, Op};
 use lockkit_core::{DistributedLock, EventKind, LockExt, Request, Stage};
 
 /// Computes the numbers of waiters and held locks from `events`.

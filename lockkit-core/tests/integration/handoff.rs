@@ -3,7 +3,8 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, LogEntry, Op, Outcome, TestLock};
+use conformance_tests::faulty::{Fault, LogEntry, Op, Outcome};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{DistributedLock, LockExt, Request, Stage, Which};
 
 use crate::common::{MS, fixture, poll_up_to};

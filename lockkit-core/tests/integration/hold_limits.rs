@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op, TestLock};
+use conformance_tests::faulty::{Fault, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{DistributedLock, LockExt, Request, Stage, Which};
 
 use crate::common::{LIMIT, MS, fixture, timed};

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Faulty, TestLock};
+use conformance_tests::faulty::{Fault, Faulty};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 use tokio::time::{sleep, timeout};
 use tracing::field::Field;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{MS, fixture, real_fixture};
-use lockkit_core::testing::{Fault, Op, Outcome};
+use conformance_tests::faulty::{Fault, Op, Outcome};
 use lockkit_core::{LockExt, LossReason, Memory, Request, Stage};
 
 /// Renewal responses arrive close to the deadline while two threads call `is_held`.

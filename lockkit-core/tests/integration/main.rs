@@ -5,7 +5,6 @@
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
-mod adapter;
 mod admin;
 mod basics;
 mod cancel;
@@ -14,6 +13,7 @@ mod cleanup;
 mod close;
 mod common;
 mod credentials;
+mod deadlines;
 mod errors;
 mod events;
 mod failover;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::Fault;
+use conformance_tests::faulty::Fault;
 use lockkit_core::{Error, LockExt, Request};
 use tokio::time::sleep;
 

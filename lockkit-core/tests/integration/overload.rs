@@ -4,7 +4,8 @@ use std::sync::{Arc, mpsc};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use conformance_tests::faulty::{Fault, Faulty, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{
     Admin, AdminOps, Claim, Contender, Core, Deadline, DistributedLock, Error, EventKind, Guard,
     JobOutcome, Key, LockExt, Priority, Request, Result, Stage,
@@ -95,14 +96,14 @@ impl AdminOps for Records {
     }
 
     async fn watermark(&self, name: &Key, _: Deadline) -> Result<u64> {
-        self.0.watermark(name).await
+        self.0.administer().watermark(name).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         if deadline.priority() != Priority::Release {
             return Err(Error::configuration("the backend would queue the write with acquires"));
         }
-        self.0.raise_watermark(name, value).await
+        self.0.administer().raise_watermark(name, value).await
     }
 }
 

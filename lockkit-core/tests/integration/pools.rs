@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
+use conformance_tests::faulty::{Fault, Faulty, Op};
+use lockkit_core::testing::core_on_clock_of;
 use lockkit_core::{
-    Attempt, Claim, Contender, Core, DistributedLock, Error, LeaseKind, LockExt, Released, Renewal,
-    Request, Result, Settings, Stage, Wake, Watched,
+    Attempt, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock, Error, LeaseKind,
+    LockExt, Released, Renewal, Request, Result, Settings, Stage, Wake, Watched,
 };
 use tokio::time::sleep;
 
@@ -130,6 +130,7 @@ struct SlowWatches {
 
 #[derive(Debug)]
 struct BusyKey {
+    claim: Claim,
     latency: Duration,
     was_read: bool,
 }
@@ -139,26 +140,29 @@ impl DistributedLock for SlowWatches {
         &self.core
     }
 
-    fn contend(&self, _: Claim) -> Box<dyn Contender> {
-        Box::new(BusyKey { latency: self.latency, was_read: false })
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        BusyKey { claim, latency: self.latency, was_read: false }.into_contender()
     }
 }
 
-#[async_trait]
-impl Contender for BusyKey {
-    async fn attempt(&mut self, _: Stage, _: Duration) -> Result<Attempt> {
+impl ClaimOps for BusyKey {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, _: Stage, _: Deadline) -> Result<Attempt> {
         Ok(Attempt::Busy { wake: Wake::never(), holder: None, free_in: None })
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         unreachable!("no key is granted")
     }
 
-    async fn release(&mut self, _: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         Ok(Released::NotFound)
     }
 
-    async fn watch(&mut self, _: Duration) -> Result<Watched> {
+    async fn watch(&mut self, _: Deadline) -> Result<Watched> {
         if std::mem::replace(&mut self.was_read, true) {
             sleep(self.latency).await;
         }

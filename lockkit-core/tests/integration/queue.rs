@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of, now};
+use conformance_tests::faulty::{Fault, Op};
+use lockkit_core::testing::{TestLock, core_on_clock_of, now};
 use lockkit_core::{
-    Attempt, Bell, Contender, DistributedLock, Lease, LockExt, Released, Renewal, Request, Result,
-    Settings, Stage,
+    Attempt, Bell, Claim, ClaimOps, Contender, Deadline, DistributedLock, Lease, LockExt, Released,
+    Renewal, Request, Result, Settings, Stage,
 };
 use tokio::sync::Notify;
 
@@ -93,6 +93,7 @@ async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
 /// queue.
 #[derive(Debug)]
 struct QueuedContender {
+    claim: Claim,
     clock: TestLock,
     /// Withholds the first response in the `Wait` stage until it is notified.
     gate: Option<Arc<Notify>>,
@@ -101,9 +102,12 @@ struct QueuedContender {
     granted: Arc<AtomicBool>,
 }
 
-#[async_trait]
-impl Contender for QueuedContender {
-    async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
+impl ClaimOps for QueuedContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, _: Deadline) -> Result<Attempt> {
         if self.granted.load(Ordering::Acquire) {
             let lease = Lease::new(now(self.clock.core()), Duration::from_secs(60));
             return Ok(Attempt::Granted { fence: None, lease });
@@ -118,11 +122,11 @@ impl Contender for QueuedContender {
         Ok(Attempt::Busy { wake, holder: None, free_in: None })
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         Ok(Renewal::Gone)
     }
 
-    async fn release(&mut self, _: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         Ok(Released::Freed)
     }
 }
@@ -141,15 +145,18 @@ async fn a_directly_notified_waiter_acquires_out_of_turn() {
         let wait = |gate: Option<Arc<Notify>>| {
             let (attempted, granted) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
             let notifier = Arc::new(Bell::new());
-            let contender = QueuedContender {
-                clock: clock.clone(),
-                gate,
-                attempted: Arc::clone(&attempted),
-                notifier: Arc::clone(&notifier),
-                granted: Arc::clone(&granted),
+            let clock = clock.clone();
+            let contender = {
+                let attempted = Arc::clone(&attempted);
+                let notifier = Arc::clone(&notifier);
+                let granted = Arc::clone(&granted);
+                |claim| {
+                    QueuedContender { claim, clock, gate, attempted, notifier, granted }
+                        .into_contender()
+                }
             };
             let request = Request::new("k").op_timeout(MS(2000)).wait_forever();
-            let waiting = tokio::spawn(core.acquire(request, |_| Box::new(contender)));
+            let waiting = tokio::spawn(core.acquire(request, contender));
             (waiting, attempted, notifier, granted)
         };
         let gate = Arc::new(Notify::new());

@@ -2,7 +2,8 @@
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of};
+use conformance_tests::faulty::{Fault, Op};
+use lockkit_core::testing::{TestLock, core_on_clock_of};
 use lockkit_core::{DistributedLock, Error, LockExt, Request, Settings, Stage};
 
 use crate::common::{LIMIT, MS, fixture, poll_up_to, without_polling};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use conformance_tests::faulty::{Fault, Faulty, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{DistributedLock, LockExt, Request, Stage};
 
 use crate::common::{LIMIT, MS, fixture, timed, without_polling};

@@ -3,14 +3,13 @@
 //! TTL.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::common::{MS, assert_no_holders, timed};
-use async_trait::async_trait;
-use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use conformance_tests::faulty::{Fault, Faulty, Op};
+use lockkit_core::testing::TestLock;
 use lockkit_core::{
-    Attempt, Claim, Contender, Core, DistributedLock, EventKind, Lease, LockExt, LossReason,
-    Released, Renewal, Request, Result, SharedLease, Stage, Which,
+    Attempt, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock, EventKind, Lease,
+    LockExt, LossReason, Released, Renewal, Request, Result, SharedLease, Stage, Which,
 };
 
 /// The in-memory backend with all claims attached to one session.
@@ -26,18 +25,14 @@ impl Sessions {
     }
 }
 
-#[async_trait]
 impl DistributedLock for Sessions {
     fn core(&self) -> &Core {
         self.memory.core()
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(OnSession { inner: self.memory.contend(claim), session: self.session.clone() })
-    }
-
-    async fn ping(&self) -> Result<()> {
-        Ok(())
+        OnSession { inner: self.memory.contend(claim), session: self.session.clone() }
+            .into_contender()
     }
 }
 
@@ -54,10 +49,13 @@ impl OnSession {
     }
 }
 
-#[async_trait]
-impl Contender for OnSession {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        Ok(match self.inner.attempt(stage, timeout).await? {
+impl ClaimOps for OnSession {
+    fn claim(&self) -> &Claim {
+        self.inner.claim()
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        Ok(match self.inner.attempt(stage, deadline).await? {
             Attempt::Granted { fence, lease } => {
                 Attempt::Granted { fence, lease: self.on_session(lease) }
             }
@@ -65,15 +63,15 @@ impl Contender for OnSession {
         })
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        Ok(match self.inner.renew(timeout).await? {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        Ok(match self.inner.renew(deadline).await? {
             Renewal::Extended(lease) => Renewal::Extended(self.on_session(lease)),
             Renewal::Gone => Renewal::Gone,
         })
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        self.inner.release(timeout).await
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        self.inner.release(deadline).await
     }
 }
 

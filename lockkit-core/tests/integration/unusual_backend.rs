@@ -2,13 +2,11 @@
 
 use std::future::{pending, poll_fn};
 use std::task::Poll;
-use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::testing::TestLock;
 use lockkit_core::{
-    Attempt, Contender, DistributedLock, Guard, LockExt, Memory, Released, Renewal, Request,
-    Result, Stage,
+    Attempt, Claim, ClaimOps, Contender, Deadline, DistributedLock, Guard, LockExt, Memory,
+    Released, Renewal, Request, Result, Stage,
 };
 
 use crate::common::MS;
@@ -24,30 +22,37 @@ impl Drop for PanicOnDrop {
     }
 }
 
-#[async_trait]
-impl Contender for Unusual {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        self.0.attempt(stage, timeout).await
+impl ClaimOps for Unusual {
+    fn claim(&self) -> &Claim {
+        self.0.claim()
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        self.0.attempt(stage, deadline).await
+    }
+
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         let _guard = PanicOnDrop;
         pending().await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         let mut yielded = false;
         poll_fn(|cx| {
             cx.waker().wake_by_ref();
             if std::mem::replace(&mut yielded, true) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        self.0.release(timeout).await
+        self.0.release(deadline).await
     }
 }
 
 async fn acquire(memory: &dyn DistributedLock, request: Request) -> Guard {
-    memory.core().acquire(request, |claim| Box::new(Unusual(memory.contend(claim)))).await.unwrap()
+    memory
+        .core()
+        .acquire(request, |claim| Unusual(memory.contend(claim)).into_contender())
+        .await
+        .unwrap()
 }
 
 /// The number of guards exceeds tokio's cooperative budget.

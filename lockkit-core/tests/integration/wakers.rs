@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use crate::common::{MS, real_fixture};
-use lockkit_core::testing::{Fault, Op};
+use conformance_tests::faulty::{Fault, Op};
 use lockkit_core::{LockExt, Memory, Request, Stage};
 
 struct Panics;

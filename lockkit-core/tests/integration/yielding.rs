@@ -1,6 +1,6 @@
 //! A client that has used up its time slice of a key yields to other clients.
 
-use lockkit_core::testing::Op;
+use conformance_tests::faulty::Op;
 use lockkit_core::{DistributedLock, LockExt, Request, Stage};
 
 use crate::common::{MS, fixture, timed};

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
-use lockkit_core::{Bare, Error, Key, Result};
+use lockkit_core::{Baseline, Error, Key, Result};
 
 use crate::error::from_driver;
 use crate::format::claim::BASELINE_SUFFIX;
 use crate::shared::Shared;
 
-pub(crate) fn cycle(shared: &Arc<Shared>, key: &Key) -> Bare {
+pub(crate) fn cycle(shared: &Arc<Shared>, key: &Key) -> Baseline {
     let name = shared.keys(key).map(|keys| [keys.base(), BASELINE_SUFFIX].concat());
     let owned = Arc::clone(shared);
-    Bare::new(&shared.core, async move { run(owned, name?).await })
+    Baseline::new(&shared.core, async move { run(owned, name?).await })
 }
 
 /// Uses the same endpoint and connection as a claim would.
@@ -34,7 +34,7 @@ async fn run(shared: Arc<Shared>, name: Vec<u8>) -> Result<()> {
         Error::from(from_driver(endpoint.name(), error))
     };
     if !store.txn(create).await.map_err(on_error)?.succeeded() {
-        return Err(Bare::busy());
+        return Err(Baseline::busy());
     }
     store.delete(name, None).await.map_err(on_error).map(drop)
 }

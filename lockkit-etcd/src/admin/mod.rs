@@ -1,14 +1,18 @@
 //! Operations that are not part of a claim: inspection, watermarks, diagnostics and the benchmark
 //! baseline.
 
-pub(crate) mod baseline;
+mod baseline;
 mod fsync;
 mod inspect;
 mod list;
 mod servers;
 mod watermark;
 
-use lockkit_core::{AdminOps, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which};
+use std::sync::Arc;
+
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which,
+};
 
 use crate::shared::Shared;
 
@@ -61,5 +65,9 @@ impl AdminOps for Shared {
         deadline: Deadline,
     ) -> Result<Page> {
         self.read_watermark_names(prefix, from, deadline).await
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        Some(baseline::cycle(&self, key))
     }
 }

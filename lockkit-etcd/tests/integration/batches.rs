@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use conformance_tests::servers::Etcd;
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Renewal, Stage};
+use lockkit_core::{
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, Mode, Renewal, Stage,
+};
 use lockkit_etcd::EtcdLock;
 use tokio::task::JoinSet;
 
@@ -17,7 +19,10 @@ pub(crate) async fn hold(lock: &EtcdLock, count: usize, ttl: Duration) -> Vec<Bo
     for n in 0..count {
         let key = Key::new(format!("k{n}")).unwrap();
         let mut holder = lock.contend(Claim::new(key, Mode::Exclusive, ttl));
-        assert!(matches!(holder.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+        assert!(matches!(
+            holder.attempt(Stage::Try, Deadline::after(LIMIT)).await,
+            Ok(Attempt::Granted { .. })
+        ));
         holders.push(holder);
     }
     holders
@@ -27,7 +32,8 @@ pub(crate) async fn hold(lock: &EtcdLock, count: usize, ttl: Duration) -> Vec<Bo
 pub(crate) async fn renew_all(holders: &mut Vec<Box<dyn Contender>>) -> Vec<usize> {
     let mut tasks = JoinSet::new();
     for (n, mut holder) in holders.drain(..).enumerate() {
-        tasks.spawn(async move { (n, holder.renew(LIMIT).await.unwrap(), holder) });
+        tasks
+            .spawn(async move { (n, holder.renew(Deadline::after(LIMIT)).await.unwrap(), holder) });
     }
     let mut results = tasks.join_all().await;
     results.sort_unstable_by_key(|(n, ..)| *n);
@@ -76,7 +82,9 @@ async fn attempt_all(lock: &EtcdLock, keys: &[&'static str]) -> Vec<&'static str
     let mut tasks = JoinSet::new();
     for &key in keys {
         let mut claim = lock.contend(Claim::new(Key::new(key).unwrap(), Mode::Exclusive, LIMIT));
-        tasks.spawn(async move { (key, claim.attempt(Stage::First, LIMIT).await.unwrap(), claim) });
+        tasks.spawn(async move {
+            (key, claim.attempt(Stage::First, Deadline::after(LIMIT)).await.unwrap(), claim)
+        });
     }
     let results = tasks.join_all().await;
     let granted =

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Disconnect, Etcd, Framing, Proxy, Toward};
-use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Require};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Renewal, Require};
 use lockkit_etcd::EtcdLock;
 
 use crate::batches::{LIMIT, hold};
@@ -55,7 +55,7 @@ async fn separate_clusters_are_refused_until_they_are_one() {
     assert!(is_refusal(Some(&error)), "{error:?}");
     assert!(error.to_string().contains(&second.address().to_string()), "{error}");
     assert!(is_refusal(lock.try_acquire("k").await.as_ref().err()));
-    let servers = lock.servers().await.unwrap();
+    let servers = lock.administer().servers().await.unwrap();
     assert!(servers[0].warnings().any(|each| each.text().contains(SEPARATE)), "{servers:?}");
 
     // Either cluster may have responded first, so the client may have to follow the other.
@@ -81,20 +81,22 @@ async fn a_host_that_leaves_the_cluster_is_passed_over() {
         let lock = client(&addresses(&hosts), PARAMS);
         lock.ping().await.unwrap();
         let mut holder = hold(&lock, 1, LIMIT * 3).await.remove(0);
-        let Ok(Renewal::Extended(lease)) = holder.renew(LIMIT).await else { panic!("not renewed") };
+        let Ok(Renewal::Extended(lease)) = holder.renew(Deadline::after(LIMIT)).await else {
+            panic!("not renewed")
+        };
         redirect(&hosts[0], &stray);
         // The redirected host must see a request on a new connection.
-        let _ = lock.servers().await;
+        let _ = lock.administer().servers().await;
         if !renews_first {
             let other = must_acquire(&lock, "other").await;
             let keys = cluster.keys(format!("{PREFIX}other/")).unwrap();
             assert_eq!(keys.len(), 1, "another cluster granted the lock");
             other.release().await.unwrap();
         }
-        let renewal = holder.renew(LIMIT).await.unwrap();
+        let renewal = holder.renew(Deadline::after(LIMIT)).await.unwrap();
         assert!(matches!(renewal, Renewal::Extended(_)), "another cluster reported a loss");
         assert!(!lease.shared.unwrap().has_ended(), "another cluster ended the lease");
-        holder.release(LIMIT).await.unwrap();
+        holder.release(Deadline::after(LIMIT)).await.unwrap();
         acquire_until(&lock, "a warning", |_| has_warning(&lock, SEPARATE)).await;
 
         // A check sees the hosts in the order of their responses. Put the stray one last, then first.

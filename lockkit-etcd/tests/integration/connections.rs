@@ -69,7 +69,7 @@ async fn a_learner_is_passed_over() {
     open().ping().await.unwrap();
     let lock = open();
     assert_renewed(&must_acquire(&lock, "k").await).await;
-    let status = lock.servers().await.unwrap().remove(0);
+    let status = lock.administer().servers().await.unwrap().remove(0);
     assert!(status.warnings().any(|each| each.topic == "role"), "{status:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Connect warnings and `servers` report the same deployment checks.
 
 use conformance_tests::servers::Etcd;
-use lockkit_core::{DistributedLock, Require};
+use lockkit_core::{DistributedLock, LockExt, Require};
 
 use crate::clients::*;
 
@@ -12,7 +12,7 @@ async fn a_version_that_revokes_live_leases_only_warns() {
     Require::nothing().failover_safe().enforce(lock.core()).unwrap();
     lock.ping().await.unwrap();
     let warnings = lock.core().warnings();
-    let status = lock.servers().await.unwrap().remove(0);
+    let status = lock.administer().servers().await.unwrap().remove(0);
     let version = status.version.as_ref().unwrap().split('.').map(|n| n.parse().unwrap_or(0));
     let version: Vec<u32> = version.collect();
     let is_affected = matches!(version[..], [3, 4, ..=30] | [3, 5, ..=12]);

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use conformance_tests::servers::{Disconnect, Etcd, EtcdCluster, Framing, Proxy};
-use lockkit_core::DistributedLock;
+use lockkit_core::{Deadline, DistributedLock};
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -68,7 +68,7 @@ async fn renew_after_the_leader_is_deposed(claims: usize) {
     let lock = client(&addresses, "");
     let mut holders = hold(&lock, claims, LIMIT * 6).await;
     // Opens the keep-alive stream to the leader.
-    holders[0].renew(LIMIT).await.unwrap();
+    holders[0].renew(Deadline::after(LIMIT)).await.unwrap();
     outlast_the_last_keep_alive(claims).await;
 
     // While it is paused, the leader cannot notice that it has lost its followers.

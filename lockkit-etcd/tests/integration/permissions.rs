@@ -2,7 +2,7 @@
 
 use conformance_tests::servers::Etcd;
 use etcd_client::{Client, ConnectOptions, Permission};
-use lockkit_core::{DistributedLock, Error, LockExt};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt};
 
 use crate::batches::{LIMIT, hold};
 use crate::clients::*;
@@ -26,7 +26,7 @@ async fn missing_write_access_is_a_permission_error() {
         lock.ping().await.unwrap_err(),
         lock.try_acquire("a").await.unwrap_err(),
         lock.acquire("a").await.unwrap_err(),
-        holder.release(LIMIT).await.unwrap_err(),
+        holder.release(Deadline::after(LIMIT)).await.unwrap_err(),
     ] {
         assert!(matches!(error, Error::Permission(_)), "{error:?}");
         assert!(error.to_string().contains("`readwrite`"), "{error}");
@@ -45,7 +45,7 @@ mod current_servers {
         let lock = client(&[server.address()], LOGIN);
         let mut holder = hold(&lock, 1, LIMIT * 3).await.remove(0);
         make_read_only(&server).await;
-        let error = holder.renew(LIMIT / 10).await.unwrap_err();
+        let error = holder.renew(Deadline::after(LIMIT / 10)).await.unwrap_err();
         assert!(matches!(error, Error::Permission(_)), "{error:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use conformance_tests::servers::Etcd;
 use lockkit_core::testing::batch_every_request;
 use lockkit_core::{
-    DistributedLock, Error, JobOutcome, JobState, Key, LockExt, Renewal, Request, Which,
+    Deadline, DistributedLock, Error, JobOutcome, JobState, Key, LockExt, Renewal, Request, Which,
 };
 
 use crate::batches::{LIMIT, hold, renew_all};
@@ -40,14 +40,14 @@ async fn assert_locks_survive_a_full_database() {
     tokio::time::sleep(KEEP_ALIVE_AGE).await;
 
     assert!(renew_all(&mut holders).await.is_empty(), "a claim was reported as gone");
-    holders[0].renew(LIMIT).await.unwrap();
+    holders[0].renew(Deadline::after(LIMIT)).await.unwrap();
     assert!(lock.inspect(&Key::new("k0").unwrap()).await.unwrap().is_some());
     let error = lock.try_acquire("new").await.unwrap_err();
     assert!(error.to_string().contains("out of space"), "{error}");
     lock.ping().await.unwrap();
     assert!(lock.core().warnings().iter().any(|warning| warning.contains("out of space")));
     for holder in &mut holders {
-        holder.release(LIMIT).await.unwrap();
+        holder.release(Deadline::after(LIMIT)).await.unwrap();
     }
     assert!(server.keys(PREFIX).unwrap().is_empty());
 }
@@ -115,12 +115,12 @@ async fn a_failed_release_does_not_cost_another_lock() {
             fill(&server);
         } else {
             fill(&server);
-            let linger = job.linger(Duration::from_secs(3600), LIMIT).await;
+            let linger = job.linger(Duration::from_secs(3600), Deadline::after(LIMIT)).await;
             linger.expect_err("`min_hold` was reported without being stored");
             drop(job);
         }
         for _ in 0..2 {
-            let renewal = other.renew(LIMIT).await;
+            let renewal = other.renew(Deadline::after(LIMIT)).await;
             assert!(matches!(renewal, Ok(Renewal::Extended(_))), "not renewed: {renewal:?}");
         }
     }

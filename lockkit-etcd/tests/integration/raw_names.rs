@@ -7,7 +7,7 @@ use std::time::Duration;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
-use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Which};
+use lockkit_core::{Baseline, DistributedLock, Error, Key, LockExt, Request, Which};
 use lockkit_etcd::EtcdLock;
 
 use crate::clients::*;
@@ -42,7 +42,7 @@ async fn every_operation_uses_the_unencoded_name() {
         assert_eq!(list(&lock, name).await, [name.to_owned()].into());
         assert!(lock.force_release(&key(name), Which::Whoever).await.unwrap());
         must_acquire(&lock, name).await.release().await.unwrap();
-        lock.bare(key(name)).await.unwrap();
+        Baseline::of(&lock, &key(name)).await.unwrap();
     }
     assert!(lock.core().warnings().iter().all(|warning| warning.contains(OLD_VERSION)));
 }
@@ -117,7 +117,7 @@ async fn a_name_that_contains_a_mode_marker_is_refused() {
             lock.acquire(name).await.unwrap_err(),
             lock.inspect(&key(name)).await.unwrap_err(),
             lock.force_release(&key(name), Which::Whoever).await.unwrap_err(),
-            lock.bare(key(name)).await.unwrap_err(),
+            Baseline::of(&lock, &key(name)).await.unwrap_err(),
         ] {
             assert!(matches!(error, Error::Configuration(_)), "{error:?}");
             assert!(error.to_string().contains("marks the mode"), "{error}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::Etcd;
-use lockkit_core::{DistributedLock, Key};
+use lockkit_core::{Deadline, DistributedLock, Key, LockExt};
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -19,17 +19,17 @@ async fn assert_no_writes() {
     // A key without a lease is not a claim, and must not be listed.
     server.put(format!("{PREFIX}data/1"), "", 0).unwrap();
     // Only the first call writes, to see whether the server syncs its log.
-    lock.servers().await.unwrap();
+    lock.administer().servers().await.unwrap();
     tokio::time::sleep(KEEP_ALIVE_AGE).await;
     let entries = || server.metric("etcd_server_proposals_committed_total", &[]).unwrap();
     let before = entries();
     assert!(renew_all(&mut holders).await.is_empty(), "a claim was reported as gone");
-    holders[0].renew(LIMIT).await.unwrap();
+    holders[0].renew(Deadline::after(LIMIT)).await.unwrap();
     assert_eq!(entries(), before, "a renewal wrote to the Raft log");
     assert!(lock.inspect(&Key::new("k0").unwrap()).await.unwrap().is_some());
     assert_eq!(lock.list("", None).await.unwrap().keys.len(), 8);
-    lock.servers().await.unwrap();
-    lock.members().await.unwrap();
+    lock.administer().servers().await.unwrap();
+    lock.administer().members().await.unwrap();
     assert_eq!(entries(), before, "an inspection wrote to the Raft log");
 }
 

@@ -4,7 +4,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use conformance_tests::servers::{Action, Disconnect, Etcd, Proxy, Rule, Toward};
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Request, Stage};
+use lockkit_core::{
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, Mode, Request, Stage,
+};
 use lockkit_etcd::EtcdLock;
 
 use crate::batches::{LIMIT, renew_all};
@@ -18,9 +20,12 @@ async fn contender(server: &Etcd, lock: &EtcdLock, mode: Mode) -> (Box<dyn Conte
     let new = || lock.contend(Claim::new(Key::new("a").unwrap(), mode, TTL));
     // The next claim reuses the lease and the key name of this one.
     let mut first = new();
-    assert!(matches!(first.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    assert!(matches!(
+        first.attempt(Stage::Try, Deadline::after(LIMIT)).await,
+        Ok(Attempt::Granted { .. })
+    ));
     let name = server.keys(PREFIX).unwrap().remove(0).key;
-    first.release(LIMIT).await.unwrap();
+    first.release(Deadline::after(LIMIT)).await.unwrap();
     drop(first);
     (new(), name)
 }
@@ -28,7 +33,7 @@ async fn contender(server: &Etcd, lock: &EtcdLock, mode: Mode) -> (Box<dyn Conte
 /// Makes an attempt whose responses are lost.
 async fn attempt_without_response(proxy: &Proxy, contender: &mut Box<dyn Contender>) {
     proxy.blackhole(Toward::Client);
-    contender.attempt(Stage::Try, Duration::from_secs(1)).await.unwrap_err();
+    contender.attempt(Stage::Try, Deadline::after(Duration::from_secs(1))).await.unwrap_err();
     proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Client);
 }
@@ -41,7 +46,7 @@ async fn it_finds_the_key_of_the_first_attempt() {
         let (mut contender, _) = contender(&server, &lock, mode).await;
         attempt_without_response(&proxy, &mut contender).await;
         let first = server.keys(PREFIX).unwrap().remove(0);
-        let attempt = contender.attempt(Stage::Try, LIMIT).await.unwrap();
+        let attempt = contender.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap();
         let Attempt::Granted { fence, .. } = attempt else { panic!("{mode}: {attempt:?}") };
         assert_eq!(fence, Some(first.created.cast_unsigned()), "{mode}");
 
@@ -70,7 +75,7 @@ async fn it_leaves_no_key_if_the_lock_is_busy() {
         };
         let guard = must_acquire(&rival, request).await;
         attempt_without_response(&proxy, &mut contender).await;
-        let attempt = contender.attempt(Stage::Try, LIMIT).await.unwrap();
+        let attempt = contender.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap();
         let Attempt::Busy { holder, .. } = attempt else { panic!("{mode}: {attempt:?}") };
         assert_eq!(holder.unwrap().fence, guard.fence(), "{mode}");
         assert_eq!(server.keys(PREFIX).unwrap().len(), 1, "{mode}");
@@ -91,12 +96,12 @@ async fn it_is_not_granted_after_a_delete_with_an_unknown_outcome() {
     let len = u8::try_from(name.len()).unwrap();
     let delete = [&[0, 0, 0, 0, len + 2, 0x0A, len], &name[..]].concat();
     let cut = proxy.rule(Rule::requests(delete).act(Action::Cut(Disconnect::Reset)));
-    contender.attempt(Stage::Try, LIMIT).await.unwrap_err();
+    contender.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap_err();
     assert!(cut.count() > 0, "the attempt failed before the delete");
     proxy.clear_rules();
 
     guard.release().await.unwrap();
-    let attempt = contender.attempt(Stage::Try, LIMIT).await.unwrap();
+    let attempt = contender.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap();
     assert!(matches!(attempt, Attempt::Busy { .. }), "{attempt:?}");
     assert!(server.keys(PREFIX).unwrap().is_empty());
 }

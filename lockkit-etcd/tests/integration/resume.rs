@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Action, Disconnect, Etcd, Rule, Toward};
 use lockkit_core::{
-    Attempt, Claim, Contender, DistributedLock, Key, LockExt, Mode, Released, Renewal, Resumption,
-    Stage, Token,
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, LockExt, Mode, Released, Renewal,
+    Resumption, Stage, Token,
 };
 use lockkit_etcd::EtcdLock;
 
@@ -24,21 +24,24 @@ fn contender(lock: &EtcdLock, mode: Mode) -> (Box<dyn Contender>, Token) {
 
 async fn holding(lock: &EtcdLock, mode: Mode) -> (Box<dyn Contender>, Token) {
     let (mut holder, token) = contender(lock, mode);
-    let attempt = holder.attempt(Stage::First, LIMIT).await.unwrap();
+    let attempt = holder.attempt(Stage::First, Deadline::after(LIMIT)).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
     (holder, token)
 }
 
 async fn detach(holder: &mut Box<dyn Contender>) {
-    assert_eq!(holder.linger(TTL, LIMIT).await.unwrap(), Some(Released::Freed));
+    assert_eq!(holder.linger(TTL, Deadline::after(LIMIT)).await.unwrap(), Some(Released::Freed));
 }
 
 async fn resumes(contender: &mut Box<dyn Contender>, from: Token) -> bool {
-    matches!(contender.resume(&[from], LIMIT).await.unwrap(), Resumption::Resumed { .. })
+    matches!(
+        contender.resume(&[from], Deadline::after(LIMIT)).await.unwrap(),
+        Resumption::Resumed { .. }
+    )
 }
 
 async fn is_held(contender: &mut Box<dyn Contender>) -> bool {
-    matches!(contender.renew(LIMIT).await.unwrap(), Renewal::Extended(_))
+    matches!(contender.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Extended(_))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,14 +54,14 @@ async fn a_claim_keeps_its_key_and_outlives_the_detaching_client() {
         detach(&mut old).await;
         let (mut new, token) = contender(&two, mode);
         for _ in 0..2 {
-            let resumed = new.resume(&[from], LIMIT).await.unwrap();
+            let resumed = new.resume(&[from], Deadline::after(LIMIT)).await.unwrap();
             let Resumption::Resumed { fence, .. } = resumed else { panic!("{mode}: {resumed:?}") };
             assert_eq!(fence, Some(before.created.cast_unsigned()), "{mode}");
         }
         let (mut second, _) = contender(&two, mode);
         assert!(!resumes(&mut second, from).await, "{mode}: resumed twice");
-        assert_eq!(second.release(LIMIT).await.unwrap(), Released::NotFound);
-        assert_eq!(old.release(LIMIT).await.unwrap(), Released::NotFound);
+        assert_eq!(second.release(Deadline::after(LIMIT)).await.unwrap(), Released::NotFound);
+        assert_eq!(old.release(Deadline::after(LIMIT)).await.unwrap(), Released::NotFound);
         drop(old);
         assert!(one.close(LIMIT).await);
 
@@ -66,7 +69,7 @@ async fn a_claim_keeps_its_key_and_outlives_the_detaching_client() {
         assert_eq!((stored.len(), &stored[0].key), (1, &before.key), "{mode}");
         assert!(stored[0].value.starts_with(token.to_string().as_bytes()), "{mode}");
         assert!(is_held(&mut new).await, "{mode}");
-        assert_eq!(new.release(LIMIT).await.unwrap(), Released::Freed);
+        assert_eq!(new.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
     }
 }
 
@@ -83,11 +86,11 @@ async fn neither_client_reuses_the_key_name() {
         assert!(resumes(&mut holder, from).await);
         from = token;
         for lock in &clients {
-            holding(lock, Mode::Shared).await.0.release(LIMIT).await.unwrap();
+            holding(lock, Mode::Shared).await.0.release(Deadline::after(LIMIT)).await.unwrap();
         }
         assert!(is_held(&mut holder).await);
     }
-    holder.release(LIMIT).await.unwrap();
+    holder.release(Deadline::after(LIMIT)).await.unwrap();
     drop(holder);
     let _held =
         (holding(&clients[0], Mode::Shared).await, holding(&clients[1], Mode::Shared).await);
@@ -100,12 +103,12 @@ async fn only_a_detached_holder_of_the_same_mode_is_resumed() {
     let lock = client(&[server.address()], "");
     let (mut holder, held) = holding(&lock, Mode::Exclusive).await;
     let (mut waiter, waiting) = contender(&lock, Mode::Exclusive);
-    waiter.attempt(Stage::Wait, LIMIT).await.unwrap();
+    waiter.attempt(Stage::Wait, Deadline::after(LIMIT)).await.unwrap();
     detach(&mut waiter).await;
     for from in [held, waiting] {
         let (mut other, _) = contender(&lock, Mode::Exclusive);
         assert!(!resumes(&mut other, from).await);
-        assert_eq!(other.release(LIMIT).await.unwrap(), Released::NotFound);
+        assert_eq!(other.release(Deadline::after(LIMIT)).await.unwrap(), Released::NotFound);
     }
     detach(&mut holder).await;
     assert!(!resumes(&mut contender(&lock, Mode::Shared).0, held).await);
@@ -131,18 +134,21 @@ async fn a_late_release_does_not_delete_the_resumed_claim() {
     let (server, proxy) = proxied_server();
     let one = client(&[proxy.address()], "");
     let two = client(&[server.address()], "");
-    holding(&one, Mode::Exclusive).await.0.release(LIMIT).await.unwrap();
+    holding(&one, Mode::Exclusive).await.0.release(Deadline::after(LIMIT)).await.unwrap();
     let (mut old, from) = contender(&one, Mode::Exclusive);
     proxy.blackhole(Toward::Client);
-    old.attempt(Stage::Try, Duration::from_secs(1)).await.unwrap_err();
+    old.attempt(Stage::Try, Deadline::after(Duration::from_secs(1))).await.unwrap_err();
     proxy.disconnect(Disconnect::Reset);
     proxy.pass(Toward::Client);
-    assert!(matches!(old.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    assert!(matches!(
+        old.attempt(Stage::Try, Deadline::after(LIMIT)).await,
+        Ok(Attempt::Granted { .. })
+    ));
     detach(&mut old).await;
 
     let (mut new, _) = contender(&two, Mode::Exclusive);
     assert!(resumes(&mut new, from).await);
-    let released = old.release(LIMIT).await.unwrap();
+    let released = old.release(Deadline::after(LIMIT)).await.unwrap();
     assert_eq!(released, Released::NotFound, "the late release deleted the key");
     assert!(is_held(&mut new).await);
 }
@@ -159,11 +165,11 @@ async fn a_resume_finds_its_own_token_after_a_lost_response() {
         Rule::requests(token.to_string()).act(Action::CutAtAnswer(Disconnect::Reset)).times(1),
     );
     // The client may repeat the request by itself.
-    let _ = new.resume(&[from], LIMIT).await;
+    let _ = new.resume(&[from], Deadline::after(LIMIT)).await;
     assert!(cut.count() > 0);
     assert!(resumes(&mut new, from).await);
     assert!(is_held(&mut new).await);
-    assert_eq!(new.release(LIMIT).await.unwrap(), Released::Freed);
+    assert_eq!(new.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
     assert_eq!(server.keys(PREFIX).unwrap(), []);
 }
 

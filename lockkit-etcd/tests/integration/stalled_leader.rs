@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Disconnect, Etcd, Toward};
-use lockkit_core::{Attempt, BootInstant, Claim, DistributedLock, Key, LockExt, Mode, Stage, Wake};
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Deadline, DistributedLock, Key, LockExt, Mode, Stage, Wake,
+};
 use lockkit_etcd::EtcdLock;
 use lockkit_measure::proxy::{Filter, Item, Policy, Proxy};
 
@@ -132,7 +134,9 @@ async fn stalled_keep_alives_and_lookups_do_not_move_other_requests() {
     let (lock, cluster, _proxies) = connect(&server, PARAMS);
     let mut holders = hold(&lock, 1, TTL).await;
     let mut waiter = lock.contend(Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, TTL));
-    let Attempt::Busy { mut wake, .. } = waiter.attempt(Stage::Wait, LIMIT).await.unwrap() else {
+    let Attempt::Busy { mut wake, .. } =
+        waiter.attempt(Stage::Wait, Deadline::after(LIMIT)).await.unwrap()
+    else {
         panic!("a held key was granted");
     };
     server.wait_until_watchers(1, LIMIT).unwrap();
@@ -185,9 +189,12 @@ async fn a_stalled_keep_alive_does_not_delay_every_grant() {
         let claim = Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, SHORT_TTL);
         let mut caller = lock.contend(claim);
         let start = Instant::now();
-        assert!(matches!(caller.attempt(Stage::Try, TIMEOUT).await, Ok(Attempt::Granted { .. })));
+        assert!(matches!(
+            caller.attempt(Stage::Try, Deadline::after(TIMEOUT)).await,
+            Ok(Attempt::Granted { .. })
+        ));
         fastest = fastest.min(start.elapsed());
-        caller.release(LIMIT).await.unwrap();
+        caller.release(Deadline::after(LIMIT)).await.unwrap();
     }
     assert!(cluster.stalled_requests.load(SeqCst) > 0, "no keep-alive stalled");
     assert!(fastest < TIMEOUT / 5, "every grant waited for the keep-alive: {fastest:?}");
@@ -195,7 +202,9 @@ async fn a_stalled_keep_alive_does_not_delay_every_grant() {
     // From this age, a claim on the first lease would have to be renewed at once.
     tokio::time::sleep_until((stalled_at + SHORT_TTL / 3).into()).await;
     let mut caller = lock.contend(Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, SHORT_TTL));
-    let Attempt::Granted { lease, .. } = caller.attempt(Stage::Try, TIMEOUT).await.unwrap() else {
+    let Attempt::Granted { lease, .. } =
+        caller.attempt(Stage::Try, Deadline::after(TIMEOUT)).await.unwrap()
+    else {
         panic!("a free key was refused");
     };
     let age = BootInstant::now().since(lease.sent);
@@ -230,7 +239,10 @@ async fn keep_alives_and_watches_leave_a_dead_member() {
         let (lock, _, proxies) = connect(&server, "ttl=6s");
         let claim = Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, SHORT_TTL);
         let mut waiter = lock.contend(claim);
-        assert!(matches!(waiter.attempt(Stage::Wait, LIMIT).await, Ok(Attempt::Busy { .. })));
+        assert!(matches!(
+            waiter.attempt(Stage::Wait, Deadline::after(LIMIT)).await,
+            Ok(Attempt::Busy { .. })
+        ));
         eventually(Strict(LIMIT), "the waiter watches", || server.watchers().unwrap() > 0).await;
 
         let member = preferred(&lock, &proxies).await;
@@ -249,8 +261,11 @@ async fn keep_alives_and_watches_leave_a_dead_member() {
         eventually(Strict(LIMIT), "the watch follows", has_followed).await;
 
         held.release().await.unwrap();
-        assert!(matches!(waiter.attempt(Stage::Wait, LIMIT).await, Ok(Attempt::Granted { .. })));
-        waiter.release(LIMIT).await.unwrap();
+        assert!(matches!(
+            waiter.attempt(Stage::Wait, Deadline::after(LIMIT)).await,
+            Ok(Attempt::Granted { .. })
+        ));
+        waiter.release(Deadline::after(LIMIT)).await.unwrap();
         drop(proxies);
         server.wait_until_watchers(0, LIMIT).unwrap();
     }

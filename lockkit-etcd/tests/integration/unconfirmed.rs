@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::EtcdCluster;
-use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Stage};
+use lockkit_core::{Attempt, Claim, Deadline, DistributedLock, Key, Mode, Stage};
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -17,14 +17,17 @@ async fn a_leader_without_followers_extends_no_claim() {
     let lock = client(&[cluster.members()[leader].address()], "");
     let mut holders = hold(&lock, 2, TTL).await;
     let [renewing, lingering] = &mut holders[..] else { unreachable!() };
-    renewing.renew(LIMIT).await.unwrap();
+    renewing.renew(Deadline::after(LIMIT)).await.unwrap();
     let claim = || Claim::new(Key::new("detached").unwrap(), Mode::Exclusive, TTL);
     let first = claim();
     let tokens = [first.token];
     let mut detached = lock.contend(first);
     let mut resuming = lock.contend(claim());
-    assert!(matches!(detached.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
-    detached.linger(TTL, LIMIT).await.unwrap();
+    assert!(matches!(
+        detached.attempt(Stage::Try, Deadline::after(LIMIT)).await,
+        Ok(Attempt::Granted { .. })
+    ));
+    detached.linger(TTL, Deadline::after(LIMIT)).await.unwrap();
 
     let batching = unprefixed_client(&cluster.members()[leader], "");
     let mut batch = hold(&batching, 3, TTL).await;
@@ -36,12 +39,12 @@ async fn a_leader_without_followers_extends_no_claim() {
     }
     let timeout = Duration::from_secs(1);
     let (renewal, linger, resume, a, b, c) = tokio::join!(
-        renewing.renew(timeout),
-        lingering.linger(TTL, timeout),
-        resuming.resume(&tokens, timeout),
-        a.renew(timeout),
-        b.renew(timeout),
-        c.renew(timeout),
+        renewing.renew(Deadline::after(timeout)),
+        lingering.linger(TTL, Deadline::after(timeout)),
+        resuming.resume(&tokens, Deadline::after(timeout)),
+        a.renew(Deadline::after(timeout)),
+        b.renew(Deadline::after(timeout)),
+        c.renew(Deadline::after(timeout)),
     );
     renewal.expect_err("a renewal was reported");
     for renewal in [a, b, c] {

@@ -18,19 +18,19 @@ fn name() -> Key {
 async fn a_role_for_the_prefix_covers_watermarks() {
     let server = Etcd::builder().user("app", "secret", PREFIX).start().unwrap();
     let lock = client(&[server.address()], "username=app&password=secret&op_timeout=9s&names=raw");
-    assert_eq!(lock.watermark(&name()).await.unwrap(), 0);
+    assert_eq!(lock.administer().watermark(&name()).await.unwrap(), 0);
     // As text without padding, 9 would be the highest.
     for (value, expected) in [(0, 0), (9, 9), (10, 10), (9, 10), (0, 10)] {
-        lock.raise_watermark(&name(), value).await.unwrap();
-        assert_eq!(lock.watermark(&name()).await.unwrap(), expected);
+        lock.administer().raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(lock.administer().watermark(&name()).await.unwrap(), expected);
     }
     let stored = server.keys(PREFIX).unwrap().remove(0);
     // Frozen: other versions of lockkit read this format.
     assert_eq!((&stored.key[..], &stored.value[..]), (STORED, &b"0000000000000000010"[..]));
     assert_eq!((stored.lease, lock.list("", None).await.unwrap().keys), (0, Vec::new()));
-    assert_eq!(lock.list_watermarks("cut/").await.unwrap(), [name()]);
-    assert!(lock.remove_watermark(&name()).await.unwrap());
-    assert!(!lock.remove_watermark(&name()).await.unwrap());
+    assert_eq!(lock.administer().list_watermarks("cut/").await.unwrap(), [name()]);
+    assert!(lock.administer().remove_watermark(&name()).await.unwrap());
+    assert!(!lock.administer().remove_watermark(&name()).await.unwrap());
     assert_eq!(server.keys(PREFIX).unwrap(), []);
 }
 
@@ -45,9 +45,9 @@ async fn a_listing_has_several_pages() {
         etcd.txn(Txn::new().and_then(puts.collect::<Vec<_>>())).await.unwrap();
     }
     let lock = client(&[server.address()], "op_timeout=9s");
-    lock.raise_watermark(&name(), 1).await.unwrap();
-    assert_eq!(lock.list_watermarks("job@").await.unwrap(), names);
-    assert_eq!(lock.list_watermarks("").await.unwrap().len(), names.len() + 1);
+    lock.administer().raise_watermark(&name(), 1).await.unwrap();
+    assert_eq!(lock.administer().list_watermarks("job@").await.unwrap(), names);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap().len(), names.len() + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,15 +70,15 @@ async fn an_invalid_value_is_reported_and_kept() {
     // These sort before and after the new value.
     for value in ["-1", "", "x"] {
         server.put(STORED, value, 0).unwrap();
-        let read = lock.watermark(&name()).await.unwrap_err();
-        for error in [read, lock.raise_watermark(&name(), 1).await.unwrap_err()] {
+        let read = lock.administer().watermark(&name()).await.unwrap_err();
+        for error in [read, lock.administer().raise_watermark(&name(), 1).await.unwrap_err()] {
             assert!(matches!(error, Error::Configuration(_)), "{error:?}");
         }
         assert_eq!(server.keys(PREFIX).unwrap()[0].value, value.as_bytes());
     }
     // A transaction cannot tell this one from a lower number, so it is only reported.
     server.put(STORED, "0000000000000000000?", 0).unwrap();
-    let error = lock.raise_watermark(&name(), 1).await.unwrap_err();
+    let error = lock.administer().raise_watermark(&name(), 1).await.unwrap_err();
     assert!(matches!(error, Error::Configuration(_)), "{error:?}");
 }
 

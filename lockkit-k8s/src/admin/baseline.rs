@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
-use lockkit_core::{Bare, Key, Priority, Result, Token};
+use lockkit_core::{Baseline, Key, Priority, Result, Token};
 
 use crate::client::Budget;
 use crate::format::StoredClaim;
@@ -16,7 +16,7 @@ pub(crate) async fn cycle(shared: Arc<Shared>, key: Key) -> Result<()> {
         StoredClaim { token: Token::new(), ttl: core.settings().ttl, fence: None, label: None };
     let record = locks.new_record(&key, &locks.name(&key)?).with_claim(&claim, Timestamp::now());
     let created = leases.write(&record, Budget::new(core.deadline(core.op_timeout()))).await?;
-    let created = created.ok_or_else(Bare::busy)?;
+    let created = created.ok_or_else(Baseline::busy)?;
     let deadline = core.deadline(core.op_timeout()).with_priority(Priority::Release);
     leases.delete(&created.record, Budget::new(deadline)).await?;
     Ok(())

@@ -1,9 +1,13 @@
 //! The operations that do not belong to a claim.
 
-pub(crate) mod baseline;
+mod baseline;
 mod servers;
 
-use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
+use std::sync::Arc;
+
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which,
+};
 
 pub(crate) use self::servers::VERBS;
 use crate::client::Budget;
@@ -90,6 +94,10 @@ impl AdminOps for Shared {
         deadline: Deadline,
     ) -> Result<Page> {
         self.page(&self.watermarks, prefix, from, deadline, |_| true).await
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        Some(Baseline::new(&self.core, baseline::cycle(Arc::clone(&self), key.clone())))
     }
 }
 

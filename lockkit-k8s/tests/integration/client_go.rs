@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, Renewal, Which};
+use lockkit_core::{BootInstant, Deadline, DistributedLock, Error, LockExt, Renewal, Which};
 use serde_json::json;
 
 use crate::fixture::*;
@@ -19,14 +19,16 @@ async fn an_elector_outwaits_two_renewals_within_a_second() {
     grant(&mut placeholder).await;
     let _elector = namespace.elector("a", Duration::from_secs(60)).unwrap();
     let ticket = vec![lock.inspect(&key("a")).await.unwrap().unwrap().token.unwrap()];
-    placeholder.linger(LONG, LIMIT).await.unwrap();
+    placeholder.linger(LONG, Deadline::after(LIMIT)).await.unwrap();
 
     let into_second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos();
     tokio::time::sleep(Duration::from_secs(1) - Duration::from_nanos(into_second.into())).await;
-    holder.resume(&ticket, LIMIT).await.unwrap();
+    holder.resume(&ticket, Deadline::after(LIMIT)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(900)).await;
     // On a stalled machine, the claim has expired by now.
-    let Renewal::Extended(lease) = holder.renew(LIMIT).await.unwrap() else { return };
+    let Renewal::Extended(lease) = holder.renew(Deadline::after(LIMIT)).await.unwrap() else {
+        return;
+    };
     eventually(Strict(LIMIT), "the elector takes over", async || {
         let lease = only_lease(&namespace);
         !lease["spec"]["holderIdentity"].as_str().unwrap().starts_with("lockkit-")
@@ -46,7 +48,7 @@ async fn a_holder_whose_lease_is_cleared_loses_the_lock() {
     let mut lease = only_lease(&namespace);
     lease["spec"]["holderIdentity"] = "".into();
     namespace.put_lease(&lease).unwrap();
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Gone));
     assert!(lock.try_acquire("a").await.unwrap().unwrap().fence() > Some(fence));
 }
 

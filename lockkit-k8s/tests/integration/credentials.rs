@@ -8,7 +8,7 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Disconnect, Kubernetes};
 use conformance_tests::tls_checks::check_rewritten_files;
 use k8s_openapi::ByteString;
-use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Renewal};
 use serde_json::json;
 
 use crate::fixture::*;
@@ -29,8 +29,8 @@ async fn a_lock_survives_the_rotation_of_its_token() {
         matches!(stale.inspect(&key("a")).await, Err(Error::Permission(_)))
     })
     .await;
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
-    holder.release(LIMIT).await.unwrap();
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Extended(_)));
+    holder.release(Deadline::after(LIMIT)).await.unwrap();
     assert!(namespace.leases().unwrap().is_empty());
 }
 
@@ -166,11 +166,14 @@ async fn a_valid_token_and_its_connection_outlive_a_failing_plugin() {
     tokio::try_join!(lock.inspect(&other), lock.inspect(&other)).unwrap();
     proxy.refuse();
     eventually(Strict(LIMIT), "the plugin has failed twice", async || {
-        assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+        assert!(matches!(
+            holder.renew(Deadline::after(LIMIT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
         fs::read_to_string(&runs).unwrap().len() >= 3
     })
     .await;
-    holder.release(LIMIT).await.unwrap();
+    holder.release(Deadline::after(LIMIT)).await.unwrap();
 }
 
 #[tokio::test]

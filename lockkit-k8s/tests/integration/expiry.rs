@@ -45,7 +45,7 @@ async fn the_clock_of_the_contender_is_ignored() {
     if let Ok(url) = std::env::var(URL) {
         let lock = open(&url).unwrap();
         assert!(lock.try_acquire("alive").await.unwrap().is_none());
-        let skew = lock.servers().await.unwrap()[0].clock.unwrap().difference().0;
+        let skew = lock.administer().servers().await.unwrap()[0].clock.unwrap().difference().0;
         assert!(skew > LONG, "the clock is not skewed");
         grant(&mut contender(&lock, "dead", TTL)).await;
         return;

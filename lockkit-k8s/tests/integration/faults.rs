@@ -7,7 +7,7 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{
     Data, Disconnect, KubeNamespace, KubeUser, Kubernetes, Stale, Toward,
 };
-use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Request};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Renewal, Request};
 use serde_json::json;
 
 use crate::fixture::*;
@@ -123,10 +123,13 @@ async fn a_request_on_a_dead_connection_is_repeated_and_the_idle_ones_are_replac
     eventually(Strict(LIMIT), "the sweep starts", async || count_requests(&user, "list") > 0).await;
     lock.ping().await.unwrap();
     proxy.forget(Stale::Discard);
-    assert!(matches!(holder.renew(Duration::from_secs(4)).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(
+        holder.renew(Deadline::after(Duration::from_secs(4))).await.unwrap(),
+        Renewal::Extended(_)
+    ));
     // Another dead connection would need another copy, and so a new connection.
     let opened = proxy.total();
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Extended(_)));
     assert_eq!(proxy.total(), opened);
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use conformance_tests::servers::{KubeNamespace, KubeUser, Kubernetes};
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Result, Stage};
+use lockkit_core::{
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, Mode, Result, Stage,
+};
 use lockkit_k8s::K8sLock;
 use serde_json::{Value, json};
 
@@ -63,7 +65,7 @@ pub(crate) fn contender(lock: &K8sLock, name: &str, ttl: Duration) -> Box<dyn Co
 
 /// Returns the fencing token and the lease.
 pub(crate) async fn grant(contender: &mut Box<dyn Contender>) -> (u64, lockkit_core::Lease) {
-    match contender.attempt(Stage::Try, LIMIT).await.unwrap() {
+    match contender.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap() {
         Attempt::Granted { fence, lease } => (fence.unwrap(), lease),
         busy => panic!("not granted: {busy:?}"),
     }

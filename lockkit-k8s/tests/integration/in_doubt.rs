@@ -10,7 +10,9 @@ use conformance_tests::servers::{KubeApi, KubeUser};
 use http::{Request, Response};
 use kube::client::Body;
 use lockkit_core::support::Mutex;
-use lockkit_core::{DistributedLock, LockExt, Released, Renewal, Resumption, Settings, Stage};
+use lockkit_core::{
+    Deadline, DistributedLock, LockExt, Released, Renewal, Resumption, Settings, Stage,
+};
 use lockkit_k8s::{K8sLock, K8sOptions};
 use serde_json::Value;
 
@@ -99,10 +101,10 @@ async fn late_renewals_and_releases_have_no_effect() {
     let (lock, tap) = Tap::client(&user, namespace.name());
     let mut holder = contender(&lock, "a", LONG);
     grant(&mut holder).await;
-    holder.renew(LIMIT).await.unwrap();
+    holder.renew(Deadline::after(LIMIT)).await.unwrap();
     tap.fail_next_write(Fault::Delay);
-    assert!(holder.renew(LIMIT).await.unwrap_err().is_retryable());
-    assert_eq!(holder.release(LIMIT).await.unwrap(), Released::Freed);
+    assert!(holder.renew(Deadline::after(LIMIT)).await.unwrap_err().is_retryable());
+    assert_eq!(holder.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
 
     assert_eq!(tap.deliver(&["PUT"]), [409, 409]);
     assert!(namespace.leases().unwrap().is_empty());
@@ -145,7 +147,7 @@ async fn a_renewal_does_not_recreate_a_deleted_lease() {
     let mut holder = contender(&client(&user, ""), "a", LONG);
     grant(&mut holder).await;
     namespace.delete_lease(name_of(&only_lease(&namespace))).unwrap();
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Gone));
     assert!(namespace.leases().unwrap().is_empty());
 }
 
@@ -156,18 +158,22 @@ async fn a_late_create_does_not_revive_the_claim() {
     let (lock, tap) = Tap::client(&user, namespace.name());
     let mut holder = contender(&lock, "a", LONG);
     tap.fail_next_write(Fault::Delay);
-    holder.attempt(Stage::Try, LIMIT).await.unwrap_err();
+    holder.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap_err();
     grant(&mut holder).await;
     let token = lock.inspect(&key("a")).await.unwrap().unwrap().token.unwrap();
     namespace.delete_lease(name_of(&only_lease(&namespace))).unwrap();
     client(&user, "").acquire("a").await.unwrap().release().await.unwrap();
 
     assert_eq!(tap.deliver(&["POST"]), [201, 409]);
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Gone));
-    assert_eq!(holder.linger(LONG, LIMIT).await.unwrap(), Some(Released::NotFound));
-    let resumed = contender(&lock, "a", LONG).resume(&[token], LIMIT).await.unwrap();
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Gone));
+    assert_eq!(
+        holder.linger(LONG, Deadline::after(LIMIT)).await.unwrap(),
+        Some(Released::NotFound)
+    );
+    let resumed =
+        contender(&lock, "a", LONG).resume(&[token], Deadline::after(LIMIT)).await.unwrap();
     assert!(matches!(resumed, Resumption::Gone));
-    assert_eq!(holder.release(LIMIT).await.unwrap(), Released::NotFound);
+    assert_eq!(holder.release(Deadline::after(LIMIT)).await.unwrap(), Released::NotFound);
     assert!(namespace.leases().unwrap().is_empty());
 }
 
@@ -177,15 +183,18 @@ async fn a_retry_finds_the_effect_of_a_write_without_a_response() {
     let (lock, tap) = Tap::client(&user, namespace.name());
     let mut holder = contender(&lock, "a", LONG);
     tap.fail_next_write(Fault::LoseResponse);
-    holder.attempt(Stage::Try, LIMIT).await.unwrap_err();
+    holder.attempt(Stage::Try, Deadline::after(LIMIT)).await.unwrap_err();
     let (fence, _) = grant(&mut holder).await;
     for _ in 0..2 {
-        assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+        assert!(matches!(
+            holder.renew(Deadline::after(LIMIT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
         tap.fail_next_write(Fault::LoseResponse);
-        holder.renew(LIMIT).await.unwrap_err();
+        holder.renew(Deadline::after(LIMIT)).await.unwrap_err();
     }
     assert_eq!(lock.inspect(&key("a")).await.unwrap().unwrap().fence, Some(fence));
-    assert_eq!(holder.release(LIMIT).await.unwrap(), Released::Freed);
+    assert_eq!(holder.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
     assert!(namespace.leases().unwrap().is_empty());
 }
 
@@ -197,8 +206,8 @@ async fn the_retries_of_an_application_client_are_safe() {
     tap.fail_next_write(Fault::Repeat);
     grant(&mut holder).await;
     tap.fail_next_write(Fault::Repeat);
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Extended(_)));
     tap.fail_next_write(Fault::Repeat);
-    holder.release(LIMIT).await.unwrap();
+    holder.release(Deadline::after(LIMIT)).await.unwrap();
     assert!(namespace.leases().unwrap().is_empty());
 }

@@ -4,7 +4,7 @@ use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::KubeUser;
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Error, LockExt};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt};
 use lockkit_k8s::{DESCRIPTOR, K8sLock};
 use serde_json::json;
 
@@ -23,7 +23,7 @@ async fn client_without(user: &KubeUser<'_>, missing: &str) -> K8sLock {
     let verbs: Vec<_> = verbs.iter().map(String::as_str).filter(|verb| *verb != missing).collect();
     user.set_verbs(&verbs).unwrap();
     let lock = client(user, "");
-    let server = lock.servers().await.unwrap().remove(0);
+    let server = lock.administer().servers().await.unwrap().remove(0);
     let warnings: Vec<_> = server.warnings().collect();
     assert_eq!(warnings.len(), usize::from(!missing.is_empty()), "{warnings:?}");
     assert!(
@@ -141,8 +141,8 @@ async fn a_full_quota_rejects_only_new_keys() {
     .await;
     assert!(lock.try_acquire("new").await.unwrap_err().is_retryable());
     assert!(client(&user, "").try_acquire("held").await.unwrap().is_none());
-    holder.renew(LIMIT).await.unwrap();
-    holder.release(LIMIT).await.unwrap();
+    holder.renew(Deadline::after(LIMIT)).await.unwrap();
+    holder.release(Deadline::after(LIMIT)).await.unwrap();
 }
 
 /// The API server charges a `create` to the quota before it finds that the Lease exists.

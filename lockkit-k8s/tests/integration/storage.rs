@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::{DistributedLock, Error, LockExt, Released, Renewal, Request};
+use lockkit_core::{
+    Baseline, Deadline, DistributedLock, Error, LockExt, Released, Renewal, Request,
+};
 use serde_json::json;
 
 use crate::fixture::*;
@@ -15,9 +17,12 @@ async fn only_an_acquire_takes_two_requests() {
     let mut holder = contender(&client(&user, ""), "a", LONG);
     grant(&mut holder).await;
     for _ in 0..3 {
-        assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+        assert!(matches!(
+            holder.renew(Deadline::after(LIMIT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
     }
-    assert_eq!(holder.release(LIMIT).await.unwrap(), Released::Freed);
+    assert_eq!(holder.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
     let mut requests = user.requests().unwrap();
     // The first grant starts a sweep.
     requests.retain(|verb| verb != "list");
@@ -32,7 +37,7 @@ async fn released_keys_leave_no_leases() {
         for index in 0..10 {
             lock.acquire(format!("key-{index}")).await.unwrap().release().await.unwrap();
         }
-        lock.bare(key("baseline")).await.unwrap();
+        Baseline::of(&lock, &key("baseline")).await.unwrap();
     }
     assert_eq!(namespace.leases().unwrap(), Vec::<serde_json::Value>::new());
 }
@@ -43,7 +48,7 @@ async fn a_short_lived_client_deletes_expired_leases_and_nothing_else() {
     let lock = client(&user, "");
     let brief = Duration::from_secs(1);
     let held = lock.acquire("held").await.unwrap();
-    lock.raise_watermark(&key("mark"), 7).await.unwrap();
+    lock.administer().raise_watermark(&key("mark"), 7).await.unwrap();
     namespace.put_lease(&foreign_lease("foreign", 1, "2001-01-01T00:00:00.000000Z")).unwrap();
     grant(&mut contender(&lock, "crashed", brief)).await;
     lock.acquire(Request::new("lingers").min_hold(brief)).await.unwrap().release().await.unwrap();
@@ -56,7 +61,7 @@ async fn a_short_lived_client_deletes_expired_leases_and_nothing_else() {
     })
     .await;
     held.release().await.unwrap();
-    assert_eq!(lock.watermark(&key("mark")).await.unwrap(), 7);
+    assert_eq!(lock.administer().watermark(&key("mark")).await.unwrap(), 7);
     assert!(namespace.lease("foreign").unwrap().is_some());
 }
 
@@ -72,12 +77,12 @@ async fn fencing_tokens_increase_across_deletions() {
         last = fence;
         for _ in 0..2 {
             assert_eq!(lock.inspect(&key("a")).await.unwrap().unwrap().fence, Some(fence));
-            holder.renew(LIMIT).await.unwrap();
+            holder.renew(Deadline::after(LIMIT)).await.unwrap();
         }
         if round % 2 == 0 {
             namespace.delete_lease(name_of(&only_lease(&namespace))).unwrap();
         } else {
-            holder.release(LIMIT).await.unwrap();
+            holder.release(Deadline::after(LIMIT)).await.unwrap();
         }
     }
 }
@@ -93,10 +98,10 @@ async fn an_unrelated_change_costs_a_retry_but_not_the_lock() {
         namespace.put_lease(&lease).unwrap();
     };
     relabel("one");
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await.unwrap(), Renewal::Extended(_)));
     assert_eq!(only_lease(&namespace)["metadata"]["labels"]["team"], "one");
     relabel("two");
-    assert_eq!(holder.release(LIMIT).await.unwrap(), Released::Freed);
+    assert_eq!(holder.release(Deadline::after(LIMIT)).await.unwrap(), Released::Freed);
     assert!(namespace.leases().unwrap().is_empty());
 }
 
@@ -131,10 +136,13 @@ async fn a_race_has_one_winner() {
 async fn a_changed_watermark_is_reported_and_kept() {
     let (namespace, user) = namespace();
     let lock = client(&user, "");
-    lock.raise_watermark(&key("a"), 1).await.unwrap();
+    lock.administer().raise_watermark(&key("a"), 1).await.unwrap();
     let mut lease = only_lease(&namespace);
     lease["metadata"]["annotations"]["lockkit/watermark"] = "many".into();
     namespace.put_lease(&lease).unwrap();
-    assert!(matches!(lock.raise_watermark(&key("a"), 2).await, Err(Error::Configuration(_))));
-    assert!(matches!(lock.watermark(&key("a")).await, Err(Error::Configuration(_))));
+    assert!(matches!(
+        lock.administer().raise_watermark(&key("a"), 2).await,
+        Err(Error::Configuration(_))
+    ));
+    assert!(matches!(lock.administer().watermark(&key("a")).await, Err(Error::Configuration(_))));
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::{Bare, Error, Key, Result, Token};
+use lockkit_core::{Baseline, Error, Key, Result, Token};
 use redis::{RedisError, ServerErrorKind, Value};
 use tokio::runtime::Handle;
 
@@ -30,8 +30,8 @@ static COMPARE_AND_DELETE: LazyLock<Script> = LazyLock::new(|| {
 const TTL: Duration = Duration::from_secs(10);
 
 impl SinglePrimaryBackend {
-    pub(crate) fn baseline(&self, key: &Key) -> Bare {
-        Bare::new(
+    pub(super) fn raw_cycle(&self, key: &Key) -> Baseline {
+        Baseline::new(
             &self.core,
             cycle(Arc::clone(&self.client), self.keys(key), Handle::try_current().ok()),
         )
@@ -40,7 +40,7 @@ impl SinglePrimaryBackend {
 
 impl RedlockBackend {
     /// Runs the cycle on all instances concurrently.
-    pub(crate) fn baseline(&self, key: &Key) -> Bare {
+    pub(super) fn raw_cycle(&self, key: &Key) -> Baseline {
         let keys = self.keys(key);
         let runtime = Handle::try_current().ok();
         let cycles = self
@@ -49,7 +49,7 @@ impl RedlockBackend {
             .map(|instance| cycle(Arc::clone(&instance.client), keys.clone(), runtime.clone()));
         // An error on one instance must not cancel the others between their `SET` and `DEL`.
         let cycles = join_all(cycles.collect::<Vec<_>>());
-        Bare::new(&self.core, async move { cycles.await.into_iter().collect() })
+        Baseline::new(&self.core, async move { cycles.await.into_iter().collect() })
     }
 }
 
@@ -68,7 +68,7 @@ async fn cycle(client: Arc<Client>, keys: Keys, runtime: Option<Handle>) -> Resu
     let set = Request::Set { base, value: token, ttl: TTL, read_time: false, read_holder: false };
     let convert = |error| Error::from(driver_error(node.address(), error));
     if send(&mut connection, &set, Encoding::default()).await.map_err(convert)? != Value::Okay {
-        return Err(Bare::busy());
+        return Err(Baseline::busy());
     }
     let released = match send(&mut connection, &release, Encoding::default()).await {
         Err(error) if error.kind() == ServerErrorKind::NoScript.into() => {

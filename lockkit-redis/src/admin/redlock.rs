@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::{DataLoss, Outcome};
-use lockkit_core::{AdminOps, Cursor, Deadline, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Holder, Key, Page, Result, Server, Which,
+};
 use redis::Value;
 
 use super::deployment::{self, Usage, warn_about_job_records};
@@ -210,6 +212,10 @@ impl AdminOps for RedlockBackend {
         losses.sort_unstable_by_key(|loss| loss.age);
         let needed = self.majority().saturating_sub(unresponsive);
         Ok(losses.into_iter().nth(needed.saturating_sub(1)))
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        Some(self.raw_cycle(key))
     }
 }
 

@@ -1,13 +1,14 @@
 //! The administrative operations on a standalone server, Sentinel or Cluster.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use lockkit_core::support::DataLoss;
 use lockkit_core::{
-    AdminOps, BootInstant, Cursor, Deadline, Error, Holder, Key, Member, Page, Result, Server,
-    Which,
+    AdminOps, Baseline, BootInstant, Cursor, Deadline, Error, Holder, Key, Member, Page, Result,
+    Server, Which,
 };
 use redis::Value;
 use tokio::time::sleep;
@@ -246,6 +247,10 @@ impl AdminOps for SinglePrimaryBackend {
         let node = self.client.topology.node(slot).await?;
         let info = info::fetch(&node, deadline.restarted()).await?;
         Ok(data_loss::latest(&node, &info))
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        Some(self.raw_cycle(key))
     }
 }
 

@@ -6,8 +6,8 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Proxy, Redis, Toward};
 use futures_util::future::join_all;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, DistributedLock, Key, LockExt, Mode, Released, Renewal,
-    Stage,
+    Attempt, BootInstant, Claim, Contender, Deadline, DistributedLock, Key, LockExt, Mode,
+    Released, Renewal, Stage,
 };
 use lockkit_redis::RedisLock;
 use tokio::task::JoinSet;
@@ -22,9 +22,12 @@ async fn hold(client: &RedisLock, count: usize) -> Vec<Box<dyn Contender>> {
     for n in 0..count {
         let key = Key::new(n.to_string()).unwrap();
         let mut holder = client.contend(Claim::new(key, Mode::Exclusive, TTL));
-        let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+        let attempt = holder.attempt(Stage::Try, Deadline::after(TEST_TIMEOUT)).await.unwrap();
         assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
-        assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
+        assert!(matches!(
+            holder.renew(Deadline::after(TEST_TIMEOUT)).await,
+            Ok(Renewal::Extended(_))
+        ));
         holders.push(holder);
     }
     holders
@@ -38,7 +41,7 @@ pub(crate) async fn renew_all(
     let mut tasks = JoinSet::new();
     for (index, mut holder) in holders.into_iter().enumerate() {
         tasks.spawn(async move {
-            let renewal = holder.renew(timeout).await.ok();
+            let renewal = holder.renew(Deadline::after(timeout)).await.ok();
             (index, renewal.map(|renewal| matches!(renewal, Renewal::Extended(_))))
         });
     }
@@ -92,7 +95,12 @@ async fn a_late_response_does_not_extend_the_lease() {
     let proxy = Proxy::start(server.address()).unwrap();
     let client = client_at(&format!("redis://{}", proxy.address()));
     let [mut a, mut b] = hold(&client, 2).await.try_into().unwrap();
-    let mut renew = async || tokio::try_join!(a.renew(TEST_TIMEOUT), b.renew(TEST_TIMEOUT));
+    let mut renew = async || {
+        tokio::try_join!(
+            a.renew(Deadline::after(TEST_TIMEOUT)),
+            b.renew(Deadline::after(TEST_TIMEOUT))
+        )
+    };
     // The first batch may have to load its script.
     renew().await.unwrap();
     run_command(&server, &["PEXPIRE", "lockkit:0", "60000"]);
@@ -128,8 +136,10 @@ async fn attempt_all(
 ) -> (Vec<Box<dyn Contender>>, Vec<Option<bool>>) {
     let claim = |n: usize| Claim::new(Key::new(n.to_string()).unwrap(), Mode::Exclusive, TTL);
     let mut claims: Vec<_> = (0..count).map(|n| client.contend(claim(n))).collect();
-    let attempts =
-        join_all(claims.iter_mut().map(|claim| claim.attempt(Stage::First, TEST_TIMEOUT))).await;
+    let attempts = join_all(
+        claims.iter_mut().map(|claim| claim.attempt(Stage::First, Deadline::after(TEST_TIMEOUT))),
+    )
+    .await;
     let granted =
         |attempt: lockkit_core::Result<_>| Some(matches!(attempt.ok()?, Attempt::Granted { .. }));
     (claims, attempts.into_iter().map(granted).collect())
@@ -151,7 +161,8 @@ async fn a_batch_releases_only_its_own_claims_and_leaves_notifications_to_the_in
     let waiter = tokio::spawn(client(&server, "").acquire("7"));
     eventually(TEST_TIMEOUT, "the waiter requests a notification", || value() != initial).await;
 
-    let released = join_all(claims.iter_mut().map(|claim| claim.release(TEST_TIMEOUT))).await;
+    let released =
+        join_all(claims.iter_mut().map(|claim| claim.release(Deadline::after(TEST_TIMEOUT)))).await;
     let missing: Vec<_> =
         (0..10).filter(|n| !matches!(released[*n], Ok(Released::Freed))).collect();
     assert_eq!(missing, [5, 6], "the claims that were gone");

@@ -116,7 +116,13 @@ async fn a_held_lock_survives_the_rotation_of_password_files() {
         disconnect(&deployments.sentinel, "observer");
     })
     .await;
-    locks.last().unwrap().members().await.expect("the sentinel accepts the new password");
+    locks
+        .last()
+        .unwrap()
+        .administer()
+        .members()
+        .await
+        .expect("the sentinel accepts the new password");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Redis 8, whose error replies differ from those of Debian's Redis.
 
 use conformance_tests::servers::Redis;
-use lockkit_core::DistributedLock;
+use lockkit_core::LockExt;
 
 use crate::faults::refusals;
 use crate::helpers::single_server::client;
@@ -10,7 +10,8 @@ use crate::helpers::single_server::client;
 #[ignore = "full tier: current-servers"]
 async fn redis_8_is_identified() {
     let server = Redis::start().unwrap();
-    let version = client(&server, "").servers().await.unwrap().remove(0).version.unwrap();
+    let version =
+        client(&server, "").administer().servers().await.unwrap().remove(0).version.unwrap();
     let major: u32 = version.split('.').next().unwrap().parse().unwrap();
     assert!(major >= 8, "{version}");
     assert_eq!(Some(version), server.info("redis_version").unwrap());

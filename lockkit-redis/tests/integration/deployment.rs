@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Nodes, Redis, Sentinels};
-use lockkit_core::DistributedLock;
+use lockkit_core::{DistributedLock, LockExt};
 
 use crate::helpers::single_server::*;
 
@@ -10,7 +10,7 @@ use crate::helpers::single_server::*;
 async fn warnings(url: &str) -> String {
     let lock = client_at(&format!("{url}?op_timeout=9s&ttl=60s"));
     lock.ping().await.unwrap();
-    let servers = lock.servers().await.unwrap();
+    let servers = lock.administer().servers().await.unwrap();
     let reported: Vec<_> = servers.iter().flat_map(lockkit_core::Server::warnings).collect();
     let warnings = lock.core().warnings();
     for warning in &warnings {

@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Redis};
-use lockkit_core::{DistributedLock, Error, Key, LockExt, Which};
+use lockkit_core::{Baseline, DistributedLock, Error, Key, LockExt, Which};
 use lockkit_redis::RedisLock;
 
 use crate::helpers::multi_server::{PROMPTLY, SLOW_POLLS};
@@ -50,7 +50,7 @@ async fn check_every_operation(url: &str, servers: &[Redis]) {
     lock.ping().await.unwrap();
     let mut readers = Vec::new();
     for name in NAMES {
-        lock.bare(Key::new(name).unwrap()).await.unwrap();
+        Baseline::of(&lock, &Key::new(name).unwrap()).await.unwrap();
         // Readers use helper keys.
         readers.push(must_try_acquire(&lock, long_lived(name).shared().label(name), name).await);
         let stores =

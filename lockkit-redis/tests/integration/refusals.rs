@@ -32,7 +32,7 @@ async fn a_writable_replica_is_refused_unless_acknowledged() {
     let lock = client(&replica, "");
     lock.ping().await.unwrap();
     assert_refused(&lock, "replica").await;
-    let recorded = lock.raise_watermark(&Key::new("job").unwrap(), 1).await;
+    let recorded = lock.administer().raise_watermark(&Key::new("job").unwrap(), 1).await;
     assert!(matches!(recorded, Err(Error::Configuration(_))), "{recorded:?}");
     assert_eq!(key_count(&replica), Some(0));
 
@@ -64,7 +64,7 @@ async fn a_refusal_costs_no_held_lock_and_ends_with_its_cause() {
 
     assert_refused(&lock, "eviction").await;
     guard.extend().await.unwrap();
-    lock.raise_watermark(&Key::new("job").unwrap(), 1).await.unwrap();
+    lock.administer().raise_watermark(&Key::new("job").unwrap(), 1).await.unwrap();
     guard.release().await.unwrap();
 
     run_command(&server, &["CONFIG", "SET", "maxmemory-policy", "noeviction"]);

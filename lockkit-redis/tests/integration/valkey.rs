@@ -1,7 +1,7 @@
 //! Valkey, which has its own `INFO` fields and error replies. `redis-server` must resolve to it.
 
 use conformance_tests::servers::Sentinels;
-use lockkit_core::{DistributedLock, Error};
+use lockkit_core::{DistributedLock, Error, LockExt};
 
 use crate::faults::refusals;
 use crate::helpers::single_server::{client, client_at};
@@ -12,10 +12,10 @@ async fn valkey_and_its_sentinels_are_identified() {
     let group = Sentinels::start().unwrap();
     let expected = group.primary().unwrap().info("valkey_version").unwrap().expect("not Valkey");
     let lock = client_at(&format!("redis+sentinel://{}/{}", group.hosts(), group.name()));
-    let version = lock.servers().await.unwrap().remove(0).version.unwrap();
+    let version = lock.administer().servers().await.unwrap().remove(0).version.unwrap();
     assert!(version.starts_with(&format!("{expected} (Valkey")), "{version}");
 
-    let members = lock.members().await.unwrap();
+    let members = lock.administer().members().await.unwrap();
     let count = |role| members.iter().filter(|member| member.role == role).count();
     // The queried sentinel does not list itself.
     let expected = [1, group.servers().len() - 1, group.sentinels().len() - 1];

@@ -1,7 +1,7 @@
 //! The stored form of watermarks, and their behaviour with replicas and in a cluster.
 
 use conformance_tests::servers::{Cluster, Proxy, Redis};
-use lockkit_core::{DistributedLock, Error, EventKind, Key};
+use lockkit_core::{DistributedLock, Error, EventKind, Key, LockExt};
 
 use crate::helpers::multi_server::wait_for_event;
 use crate::helpers::run_daily_job;
@@ -24,14 +24,14 @@ fn on_stored_key(server: &Redis, command: &str, args: &[&str]) -> String {
 async fn values_beyond_the_precision_of_lua_are_compared_exactly() {
     let server = Redis::start().unwrap();
     let lock = client(&server, "");
-    assert_eq!(lock.watermark(&name()).await.unwrap(), 0);
+    assert_eq!(lock.administer().watermark(&name()).await.unwrap(), 0);
     assert_eq!(crate::helpers::keys(&server), [""; 0]);
     let max = i64::MAX.unsigned_abs();
     let mut highest = 0;
     for value in [9, 10, 9, 1 << 53, (1 << 53) + 1, 1 << 53, max - 1, max, max - 1, 0] {
-        lock.raise_watermark(&name(), value).await.unwrap();
+        lock.administer().raise_watermark(&name(), value).await.unwrap();
         highest = highest.max(value);
-        assert_eq!(lock.watermark(&name()).await.unwrap(), highest);
+        assert_eq!(lock.administer().watermark(&name()).await.unwrap(), highest);
     }
     assert_eq!(on_stored_key(&server, "HGET", &["value"]), max.to_string());
     assert_eq!(on_stored_key(&server, "PTTL", &[]), "-1");
@@ -43,8 +43,14 @@ async fn an_invalid_value_is_reported_and_kept() {
     let lock = client(&server, "");
     for value in ["x", "-1", "007", "9223372036854775808"] {
         on_stored_key(&server, "HSET", &["value", value]);
-        assert!(matches!(lock.watermark(&name()).await, Err(Error::Configuration(_))), "{value}");
-        assert!(matches!(lock.raise_watermark(&name(), 50).await, Err(Error::Configuration(_))));
+        assert!(
+            matches!(lock.administer().watermark(&name()).await, Err(Error::Configuration(_))),
+            "{value}"
+        );
+        assert!(matches!(
+            lock.administer().raise_watermark(&name(), 50).await,
+            Err(Error::Configuration(_))
+        ));
         assert_eq!(on_stored_key(&server, "HGET", &["value"]), value);
     }
 }
@@ -55,23 +61,24 @@ async fn writes_wait_for_replicas_and_a_replica_is_not_read() {
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
     replica.wait_until_replicating(&primary, TEST_TIMEOUT).unwrap();
     let connect = || client(&primary, "wait_replicas=1&wait_timeout=600ms");
-    connect().raise_watermark(&name(), 7).await.unwrap();
+    connect().administer().raise_watermark(&name(), 7).await.unwrap();
     assert_eq!(on_stored_key(&replica, "HGET", &["value"]), "7");
     let stale = client(&replica, "");
-    for error in
-        [stale.watermark(&name()).await.unwrap_err(), stale.list_watermarks("").await.unwrap_err()]
-    {
+    for error in [
+        stale.administer().watermark(&name()).await.unwrap_err(),
+        stale.administer().list_watermarks("").await.unwrap_err(),
+    ] {
         assert!(error.to_string().contains("is a replica"), "{error}");
     }
 
     replica.process().pause().unwrap();
     // The second client finds the value already raised, but still not replicated.
     for _ in 0..2 {
-        let error = connect().raise_watermark(&name(), 8).await.unwrap_err();
+        let error = connect().administer().raise_watermark(&name(), 8).await.unwrap_err();
         assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
     }
     for _ in 0..2 {
-        let error = connect().remove_watermark(&name()).await.unwrap_err();
+        let error = connect().administer().remove_watermark(&name()).await.unwrap_err();
         assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
     }
     assert_eq!(crate::helpers::keys(&primary), [""; 0]);
@@ -86,12 +93,12 @@ async fn a_listing_covers_every_page_of_the_scan() {
     end";
     run_command(&server, &["EVAL", fill, "0"]);
     let lock = client(&server, "names=raw");
-    lock.raise_watermark(&name(), 1).await.unwrap();
-    assert_eq!(lock.list_watermarks("job:").await.unwrap().len(), 2500);
+    lock.administer().raise_watermark(&name(), 1).await.unwrap();
+    assert_eq!(lock.administer().list_watermarks("job:").await.unwrap().len(), 2500);
     // Each prefix matches one key, on a random one of about five pages. The other pages are empty.
     for number in 2480..2500 {
         let prefix = format!("job:{number}");
-        let watermarks = lock.list_watermarks(&prefix).await.unwrap();
+        let watermarks = lock.administer().list_watermarks(&prefix).await.unwrap();
         assert_eq!(watermarks, [Key::new(&prefix).unwrap()], "an empty page ended the listing");
         assert_eq!(
             listed(&lock, &prefix).await,
@@ -99,7 +106,7 @@ async fn a_listing_covers_every_page_of_the_scan() {
             "an empty page ended the listing"
         );
     }
-    assert_eq!(lock.list_watermarks("cut{").await.unwrap(), [name()]);
+    assert_eq!(lock.administer().list_watermarks("cut{").await.unwrap(), [name()]);
 }
 
 #[tokio::test]
@@ -108,16 +115,16 @@ async fn a_listing_fails_while_a_cluster_slot_migrates() {
     let lock = client_at(&format!("redis+cluster://{}", cluster.hosts()));
     let names: Vec<_> = (10..40).map(|n| Key::new(format!("job:{n}")).unwrap()).collect();
     for name in &names {
-        lock.raise_watermark(name, 1).await.unwrap();
+        lock.administer().raise_watermark(name, 1).await.unwrap();
     }
-    assert_eq!(lock.list_watermarks("").await.unwrap(), names);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap(), names);
     let other_node = (cluster.owner(0).unwrap() + 1) % cluster.nodes().len();
     let migration = cluster.begin_move(0, other_node).unwrap();
-    let error = lock.list_watermarks("").await.unwrap_err();
+    let error = lock.administer().list_watermarks("").await.unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("is migrating"), "{error}");
     migration.move_keys().unwrap();
     migration.finish().unwrap();
-    assert_eq!(lock.list_watermarks("").await.unwrap(), names);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap(), names);
 }
 
 #[tokio::test]
@@ -126,11 +133,11 @@ async fn a_full_server_accepts_watermarks() {
     let lock = client(&server, "");
     run_command(&server, &["CONFIG", "SET", "maxmemory", "1"]);
     for value in [1, 2] {
-        lock.raise_watermark(&name(), value).await.unwrap();
-        assert_eq!(lock.watermark(&name()).await.unwrap(), value);
+        lock.administer().raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(lock.administer().watermark(&name()).await.unwrap(), value);
     }
     for existed in [true, false] {
-        assert_eq!(lock.remove_watermark(&name()).await.unwrap(), existed);
+        assert_eq!(lock.administer().remove_watermark(&name()).await.unwrap(), existed);
     }
 }
 
@@ -144,8 +151,8 @@ async fn a_holder_can_use_watermarks_while_new_connections_are_refused() {
     let _guard = must_acquire(&lock, "key".into()).await;
     wait_for_event(&mut events, "a renewal", |kind| matches!(kind, EventKind::Renewed)).await;
     proxy.refuse();
-    lock.raise_watermark(&name(), 7).await.unwrap();
-    assert_eq!(lock.watermark(&name()).await.unwrap(), 7);
+    lock.administer().raise_watermark(&name(), 7).await.unwrap();
+    assert_eq!(lock.administer().watermark(&name()).await.unwrap(), 7);
 }
 
 #[tokio::test]
@@ -161,7 +168,7 @@ async fn a_job_warns_if_the_server_may_forget_its_record() {
         if pings {
             lock.ping().await.unwrap();
         }
-        lock.raise_watermark(&name(), 1).await.unwrap();
+        lock.administer().raise_watermark(&name(), 1).await.unwrap();
         assert_eq!(warnings(), "", "the client has run no job");
         let _ = run_daily_job(&lock, key).await.unwrap();
         warnings()

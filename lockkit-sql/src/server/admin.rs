@@ -4,11 +4,14 @@
 
 use std::sync::Arc;
 
-use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which,
+};
 
 use crate::common::listing::{PAGE_SIZE, page_of, remaining_names};
 use crate::common::table::TableName;
-use crate::server::client::Client;
+use crate::server::baseline::BaselineWrites;
+use crate::server::client::{Client, RequestOrder};
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::Privilege;
 use crate::server::diagnostics;
@@ -30,6 +33,7 @@ pub(crate) struct SqlAdmin {
     pub(crate) grace: Arc<Grace>,
     list: Statement,
     privileges: Vec<Privilege>,
+    baseline: BaselineWrites,
 }
 
 /// Returns the hex-encoded names in `from..until`, and whether each is held. Index 0 is for
@@ -58,7 +62,12 @@ impl SqlAdmin {
         let watermarks = Arc::new(Watermarks::new(Arc::clone(&client), options));
         let grace = Arc::new(Grace::new(Arc::clone(&client), Arc::clone(&watermarks), options));
         let privileges = Privilege::all(dialect, options, table);
-        Self { client, strategy, watermarks, grace, list, privileges }
+        let baseline = if options.fences {
+            BaselineWrites::new(dialect, options.strategy, table)
+        } else {
+            BaselineWrites::without_table(dialect)
+        };
+        Self { client, strategy, watermarks, grace, list, privileges, baseline }
     }
 }
 
@@ -146,5 +155,15 @@ impl AdminOps for SqlAdmin {
         let range = remaining_names(prefix, from);
         let names = self.client.within(deadline, self.watermarks.list(&range, deadline)).await?;
         Ok(page_of(&names))
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        let core = self.client.connector.core.clone();
+        let key = key.clone();
+        let order = RequestOrder::new();
+        let deadline = core.background_deadline();
+        Some(Baseline::new(&core, async move {
+            self.baseline.write(&self.client, &key, &order, deadline).await
+        }))
     }
 }

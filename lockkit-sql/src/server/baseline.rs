@@ -14,9 +14,9 @@ use crate::server::pool::Via;
 
 /// An upsert and an update for the table of one strategy.
 #[derive(Debug)]
-pub(crate) struct Baseline([Statement; 2]);
+pub(crate) struct BaselineWrites([Statement; 2]);
 
-impl Baseline {
+impl BaselineWrites {
     pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: &TableName) -> Self {
         // The columns other than `name`, their initial values, and the column to increment.
         let (columns, values, counter) = match (strategy, dialect) {

@@ -3,15 +3,13 @@
 //!
 //! Only attempts wait at the gate, so neither ever costs a held lock.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use lockkit_core::{
-    Attempt, Claim, Contender, Deadline, LeaseKind, Released, Renewal, Result, Resumption, Stage,
-    Token, Watched,
+    Attempt, Claim, ClaimOps, Contender, Deadline, LeaseKind, Released, Renewal, Result,
+    Resumption, Stage, Token, Watched,
 };
 
 use crate::server::client::Client;
@@ -22,7 +20,6 @@ use crate::server::strategy::LockStrategy;
 /// The contender of any strategy, whose attempts need the client's permission.
 pub(crate) struct Gate {
     inner: Box<dyn Contender>,
-    claim: Claim,
     keeper: Arc<Gatekeeper>,
     passage: Passage,
 }
@@ -80,29 +77,30 @@ impl Gatekeeper {
 
 impl Gate {
     pub(crate) fn new(keeper: Arc<Gatekeeper>, claim: Claim) -> Self {
-        let inner = Arc::clone(&keeper.strategy).contend(claim.clone());
-        Self { inner, claim, keeper, passage: Passage::Untried }
+        let inner = Arc::clone(&keeper.strategy).contend(claim);
+        Self { inner, keeper, passage: Passage::Untried }
     }
 }
 
-#[async_trait]
-#[warn(clippy::missing_trait_methods)]
-impl Contender for Gate {
-    async fn attempt(&mut self, stage: Stage, mut timeout: Duration) -> Result<Attempt> {
+impl ClaimOps for Gate {
+    fn claim(&self) -> &Claim {
+        self.inner.claim()
+    }
+
+    async fn attempt(&mut self, stage: Stage, mut deadline: Deadline) -> Result<Attempt> {
         let keeper = &*self.keeper;
-        let deadline = Deadline::for_claim(&self.claim, timeout);
         if self.passage == Passage::Untried {
             self.passage = Passage::Stopped;
         }
         if !keeper.client.connector.is_approved() || keeper.grace.has_news() {
             // Boxed to keep the future small in the common case.
             Box::pin(keeper.prepare(self.passage, deadline)).await?;
-            timeout = deadline.remaining();
+            deadline = deadline.at_most(deadline.remaining());
         }
         keeper.grace.check()?;
 
         self.passage = Passage::Passed;
-        let attempt = self.inner.attempt(stage, timeout).await?;
+        let attempt = self.inner.attempt(stage, deadline).await?;
         // The attempt may have opened the first connection to a new primary.
         if keeper.grace.has_news() {
             Box::pin(keeper.grace.settle(|| keeper.client.connect(deadline), deadline)).await?;
@@ -115,53 +113,51 @@ impl Contender for Gate {
         Ok(attempt)
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        self.inner.renew(timeout).await
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        self.inner.renew(deadline).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         if self.passage == Passage::Stopped {
             return Ok(Released::NotFound);
         }
-        self.inner.release(timeout).await
+        self.inner.release(deadline).await
     }
 
     fn late_effects(&self) -> Duration {
         if self.passage == Passage::Stopped { Duration::ZERO } else { self.inner.late_effects() }
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        self.inner.linger(remaining, timeout).await
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
+        self.inner.linger(remaining, deadline).await
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
         self.inner.stored_tokens()
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         self.passage = Passage::Passed;
-        let resumption = self.inner.resume(from, timeout).await?;
+        let resumption = self.inner.resume(from, deadline).await?;
         if matches!(resumption, Resumption::Resumed { .. }) {
             self.keeper.record_holder();
         }
         Ok(resumption)
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         // The waiter then tries the key, and gets the refusal.
         if self.keeper.client.connector.check_refusals().is_err() {
             return Ok(Watched::Free);
         }
-        self.inner.watch(timeout).await
+        self.inner.watch(deadline).await
     }
 
     fn expect_grant(&mut self) {
         self.inner.expect_grant();
-    }
-}
-
-impl fmt::Debug for Gate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.inner.fmt(f)
     }
 }

@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use lockkit_core::support::read_watermarks;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Admin, AdminOps, Bare, Claim, Contender, Core, DistributedLock, Error, Key, Result, Settings,
+    Admin, AdminOps, Claim, ClaimOps, Contender, Core, DistributedLock, Error, Result, Settings,
 };
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::admin::SqlAdmin;
-use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
-use crate::server::client::{Client, RequestOrder};
+use crate::server::client::Client;
 use crate::server::config::location::Location;
 use crate::server::config::options::{POOL_SIZES, SqlOptions};
 use crate::server::config::{self, libpq};
@@ -46,7 +44,6 @@ pub struct SqlLock {
     strategy: Arc<dyn LockStrategy>,
     gatekeeper: Arc<Gatekeeper>,
     admin: Arc<SqlAdmin>,
-    baseline: Arc<Baseline>,
 }
 
 impl SqlLock {
@@ -177,11 +174,6 @@ impl SqlLock {
             core.clone(),
         );
         let client = Arc::new(Client::new(connector, options.pool, schema));
-        let baseline = Arc::new(if options.fences {
-            Baseline::new(dialect, strategy, &table)
-        } else {
-            Baseline::without_table(dialect)
-        });
         let strategy: Arc<dyn LockStrategy> = match strategy {
             Strategy::Table => Arc::new(TableStrategy::new(Arc::clone(&client), &table)),
             Strategy::Version => Arc::new(VersionStrategy::new(Arc::clone(&client), &table)),
@@ -192,7 +184,7 @@ impl SqlLock {
         let admin = Arc::new(SqlAdmin::new(&client, &strategy, options, &table));
         let grace = Arc::clone(&admin.grace);
         let gatekeeper = Gatekeeper::new(Arc::clone(&client), Arc::clone(&strategy), grace);
-        Ok(Self { core, client, strategy, gatekeeper, admin, baseline })
+        Ok(Self { core, client, strategy, gatekeeper, admin })
     }
 
     /// Boxed here, because proving a future `Send` inside an `async_trait` method compiles slowly.
@@ -226,23 +218,11 @@ impl DistributedLock for SqlLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(Gate::new(Arc::clone(&self.gatekeeper), claim))
+        Gate::new(Arc::clone(&self.gatekeeper), claim).into_contender()
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         Some(Arc::clone(&self.admin).into_admin(&self.core))
-    }
-
-    fn bare(&self, key: Key) -> Bare {
-        let client = Arc::clone(&self.client);
-        let baseline = Arc::clone(&self.baseline);
-        let order = RequestOrder::new();
-        let deadline = self.core.background_deadline();
-        Bare::new(&self.core, async move { baseline.write(&client, &key, &order, deadline).await })
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

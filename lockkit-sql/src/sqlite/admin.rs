@@ -1,19 +1,19 @@
 //! Operations that are not part of a claim.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use lockkit_core::support::{Check, Finding, Level, Status, redact_path};
-use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which,
+};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
 
 use crate::common::listing::{PAGE_SIZE, page_of, remaining_names};
 use crate::common::snapshot::is_selected;
-use crate::common::strategy::Strategy;
-use crate::common::table::TableName;
 use crate::common::version::required_token;
 use crate::sqlite::client::Client;
-use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::Statement;
 
 /// Requests to the lock table are not cancelled at their deadline. A statement that times out on a
@@ -122,6 +122,13 @@ impl AdminOps for Client {
         let names = self.read_watermark_names(remaining_names(prefix, from), deadline);
         Ok(page_of(&self.within(deadline, names).await?))
     }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        let core = self.db.core.clone();
+        let key = key.clone();
+        let deadline = core.deadline(core.op_timeout());
+        Some(Baseline::new(&core, async move { self.baseline.write(&self, &key, deadline).await }))
+    }
 }
 
 impl Client {
@@ -142,35 +149,4 @@ impl Client {
 fn decode_key(row: &SqliteRow) -> sqlx::Result<(String, bool)> {
     let name: Vec<u8> = row.try_get(0)?;
     Ok((String::from_utf8_lossy(&name).into_owned(), row.try_get(1)?))
-}
-
-/// The benchmark baseline: an insert and a delete, each in its own transaction. It has its own
-/// statements, because reusing a strategy's would hide regressions in that strategy.
-#[derive(Debug, Clone)]
-pub(super) struct Baseline([Statement; 2]);
-
-impl Baseline {
-    pub(super) fn new(strategy: Strategy, table: &TableName) -> Self {
-        let column = if strategy == Strategy::Version { "version" } else { "mode" };
-        let table = table.as_str();
-        // The row is already expired, so it holds nothing.
-        let insert = format!(
-            "INSERT OR IGNORE INTO \"{table}\" (key, {column}, token, boot, since, expires) \
-             VALUES (?1, 0, x'', x'', 0, 0)"
-        );
-        let delete = format!("DELETE FROM \"{table}\" WHERE key = ?1");
-        Self([insert, delete].map(Statement::new))
-    }
-
-    /// Runs both statements on a row whose name differs from `key`, so the key's lock is
-    /// unaffected.
-    pub(super) async fn write(&self, client: &Client, key: &Key, deadline: Deadline) -> Result<()> {
-        let name = [b"\0", key.as_str().as_bytes()].concat();
-        for statement in &self.0 {
-            let mut conn = client.writer.acquire(&client.db, deadline.restarted()).await?;
-            let query = || sqlx::query(statement.sql()).bind(name.clone());
-            retry!(conn, Accept::AnyFile, conn.execute(query()).await)?;
-        }
-        Ok(())
-    }
 }

@@ -7,17 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
-    DistributedLock, Error, Failover, Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
+    Error, Failover, Fencing, LeaseKind, Result, Settings,
 };
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
 
 use crate::common::strategy::Strategy;
-use crate::sqlite::admin::Baseline;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::database::Database;
 use crate::sqlite::config;
@@ -49,7 +47,6 @@ pub struct SqliteLock {
     client: Arc<Client>,
     notifier: Arc<Notifier>,
     renewals: Renewals,
-    baseline: Baseline,
 }
 
 impl SqliteLock {
@@ -110,11 +107,10 @@ impl SqliteLock {
 
     fn new(db: Database) -> Self {
         let core = db.core.clone();
-        let baseline = Baseline::new(db.options.strategy, &db.table);
         let client = Arc::new(Client::new(db));
         let notifier = Arc::new(Notifier::new(Arc::clone(&client)));
         let renewals = BatchRenewer::batcher(Arc::clone(&client));
-        Self { core, client, notifier, renewals, baseline }
+        Self { core, client, notifier, renewals }
     }
 
     /// Boxed here, because proving a future `Send` inside an `async_trait` method compiles slowly.
@@ -220,17 +216,6 @@ impl DistributedLock for SqliteLock {
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         Some(Arc::clone(&self.client).into_admin(&self.core))
-    }
-
-    fn bare(&self, key: Key) -> Bare {
-        let client = Arc::clone(&self.client);
-        let deadline = self.core.deadline(self.core.op_timeout());
-        let baseline = self.baseline.clone();
-        Bare::new(&self.core, async move { baseline.write(&client, &key, deadline).await })
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

@@ -8,7 +8,8 @@ use crate::common::*;
 use conformance_tests::Limit::Strict;
 use conformance_tests::{eventually, is_on_time};
 use lockkit_core::{
-    Attempt, BootInstant, DistributedLock, Error, Key, Mode, Released, Renewal, Stage, Which,
+    Attempt, BootInstant, Deadline, DistributedLock, Error, Key, Mode, Released, Renewal, Stage,
+    Which,
 };
 use sqlx::{Connection, Executor, Row, SqliteConnection};
 
@@ -27,12 +28,15 @@ async fn two_clients_exclude_each_other() {
     assert!(try_once(&mut rival).await.is_none());
     assert!(try_once(&mut contend(&two, "K", Mode::Exclusive, 30_000)).await.is_some());
     assert!(try_once(&mut contend(&two, "k ", Mode::Exclusive, 30_000)).await.is_some());
-    assert_eq!(holder.release(OP_TIMEOUT).await.unwrap(), Released::Freed);
-    assert_eq!(holder.release(OP_TIMEOUT).await.unwrap(), Released::NotFound);
+    assert_eq!(holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::Freed);
+    assert_eq!(holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::NotFound);
     let (second, _) = try_once(&mut rival).await.unwrap();
     assert!(second > first);
-    assert_eq!(holder.release(OP_TIMEOUT).await.unwrap(), Released::NotFound);
-    assert!(matches!(rival.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert_eq!(holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::NotFound);
+    assert!(matches!(
+        rival.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
 }
 
 #[tokio::test]
@@ -51,12 +55,18 @@ async fn attempts_on_a_busy_key_write_nothing() {
     let before = version().await;
     let mut waiter = contend(&two, "k", Mode::Exclusive, 30_000);
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
-        assert!(matches!(waiter.attempt(stage, OP_TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
+        assert!(matches!(
+            waiter.attempt(stage, Deadline::after(OP_TIMEOUT)).await.unwrap(),
+            Attempt::Busy { .. }
+        ));
     }
     // Block all writes: releasing a claim that was never granted must not need one.
     let mut blocker = file.raw().await;
     blocker.execute("BEGIN IMMEDIATE").await.unwrap();
-    assert_eq!(waiter.release(Duration::from_millis(50)).await.unwrap(), Released::NotFound);
+    assert_eq!(
+        waiter.release(Deadline::after(Duration::from_millis(50))).await.unwrap(),
+        Released::NotFound
+    );
     assert_eq!(version().await, before, "the waiter committed a write");
 }
 
@@ -70,7 +80,9 @@ async fn a_busy_response_describes_the_holder() {
     let token = own_claim.token;
     let mut holder = one.contend(own_claim);
     let (fence, _) = try_once(&mut holder).await.unwrap();
-    let response = contend(&two, "k", Mode::Exclusive, 1000).attempt(Stage::Try, OP_TIMEOUT).await;
+    let response = contend(&two, "k", Mode::Exclusive, 1000)
+        .attempt(Stage::Try, Deadline::after(OP_TIMEOUT))
+        .await;
     let Attempt::Busy { holder: Some(reported), free_in: Some(free_in), .. } = response.unwrap()
     else {
         panic!("expected `Busy` with the holder and its remaining lease")
@@ -108,7 +120,7 @@ async fn one_of_ten_reclaims_an_expired_claim() {
     assert_eq!(granted.len(), 1);
     assert!(granted[0].0 > old);
     assert_eq!(file.rows().await.len(), 1, "the grant should delete the expired row");
-    assert!(matches!(expired.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(expired.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
 }
 
 /// Simulates a holder that was paused between reading the clock and sending its renewal.
@@ -212,7 +224,7 @@ async fn a_reboot_frees_all_keys() {
     let mut before = contend(&lock, "k", Mode::Exclusive, 3_600_000);
     let (old, _) = try_once(&mut before).await.unwrap();
     file.raw().await.execute("UPDATE lockkit_claims SET boot = x'00'").await.unwrap();
-    assert!(matches!(before.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(before.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
     // The first client after the simulated reboot writes a new boot marker.
     let mut after = contend(&file.lock(), "k", Mode::Exclusive, 1000);
     let (new, _) = try_once(&mut after).await.unwrap();
@@ -228,13 +240,13 @@ async fn warm_lock(file: &TempDb) -> lockkit_sql::SqliteLock {
     advance.execute(&mut file.raw().await).await.unwrap();
     let mut contender = contend(&lock, "warm", Mode::Exclusive, 30_000);
     try_once(&mut contender).await.unwrap();
-    contender.release(OP_TIMEOUT).await.unwrap();
+    contender.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
     lock
 }
 
 /// Sends an attempt and drops its future, which leaves the outcome unknown.
 async fn dropped_attempt(contender: &mut Box<dyn lockkit_core::Contender>) {
-    let mut attempt = pin!(contender.attempt(Stage::Try, OP_TIMEOUT));
+    let mut attempt = pin!(contender.attempt(Stage::Try, Deadline::after(OP_TIMEOUT)));
     let mut context = Context::from_waker(Waker::noop());
     // Discard the response in the rare case that it is already available.
     let _ = attempt.as_mut().poll(&mut context);
@@ -273,7 +285,7 @@ async fn a_release_after_a_dropped_attempt_leaves_nothing() {
     for _ in 0..200 {
         let mut contender = contend(&lock, "k", Mode::Exclusive, 30_000);
         dropped_attempt(&mut contender).await;
-        assert_eq!(contender.release(OP_TIMEOUT).await.unwrap(), Released::Freed);
+        assert_eq!(contender.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::Freed);
     }
     assert_eq!(file.rows().await, []);
 }
@@ -282,7 +294,7 @@ async fn a_release_after_a_dropped_attempt_leaves_nothing() {
 async fn a_release_without_an_attempt_does_not_create_the_file() {
     let file = TempDb::new();
     let mut contender = contend(&file.lock(), "k", Mode::Exclusive, 30_000);
-    assert_eq!(contender.release(OP_TIMEOUT).await.unwrap(), Released::NotFound);
+    assert_eq!(contender.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::NotFound);
     assert!(!file.path.exists());
 }
 
@@ -294,7 +306,10 @@ async fn linger_frees_the_key_after_the_given_time() {
     try_once(&mut contender).await.unwrap();
     let before = BootInstant::now();
     let remaining = Duration::from_millis(300);
-    assert_eq!(contender.linger(remaining, OP_TIMEOUT).await.unwrap(), Some(Released::Freed));
+    assert_eq!(
+        contender.linger(remaining, Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Some(Released::Freed)
+    );
     let latest = BootInstant::now() + remaining;
     let end: i64 = sqlx::query_scalar("SELECT expires FROM lockkit_claims WHERE key = x'6b'")
         .fetch_one(&mut file.raw().await)
@@ -308,7 +323,10 @@ async fn linger_frees_the_key_after_the_given_time() {
     .await;
     let took = BootInstant::now().since(before);
     assert!(took >= remaining && is_on_time(took, remaining + Duration::from_secs(3)), "{took:?}");
-    assert_eq!(contender.linger(remaining, OP_TIMEOUT).await.unwrap(), Some(Released::NotFound));
+    assert_eq!(
+        contender.linger(remaining, Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Some(Released::NotFound)
+    );
 }
 
 #[tokio::test]
@@ -327,7 +345,10 @@ async fn force_release_removes_only_the_selected_holder() {
         assert!(!two.force_release(&key, wrong).await.unwrap());
     }
     assert!(!two.force_release(&Key::new("k ").unwrap(), Which::Whoever).await.unwrap());
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(
+        holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
     for selector in [Which::Fence(fence), Which::Token(token), Which::Whoever] {
         let mut victim = one.contend(claim("v", Mode::Exclusive, Duration::from_secs(30)));
         let key = if selector == Which::Whoever {
@@ -342,7 +363,7 @@ async fn force_release_removes_only_the_selected_holder() {
         assert!(two.force_release(&key, selector).await.unwrap());
         assert!(!two.force_release(&key, selector).await.unwrap());
     }
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
     let again = claim("k", Mode::Exclusive, Duration::from_secs(30));
     let token = again.token;
     try_once(&mut one.contend(again)).await.unwrap();
@@ -365,7 +386,7 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     let intents = async || file.rows().await.iter().filter(|(mode, _)| *mode == -2).count();
     assert_eq!(intents().await, 0, "a single attempt left a writer-intent marker");
     for stage in [Stage::First, Stage::Wait, Stage::Wait] {
-        let response = writer.attempt(stage, OP_TIMEOUT).await.unwrap();
+        let response = writer.attempt(stage, Deadline::after(OP_TIMEOUT)).await.unwrap();
         assert!(matches!(response, Attempt::Busy { .. }));
         assert_eq!(intents().await, 1);
     }
@@ -385,10 +406,13 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     let late = now.since(end);
     assert!(now >= end && is_on_time(late, Duration::from_millis(1500)), "{late:?}");
 
-    assert!(matches!(writer.attempt(Stage::Wait, OP_TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
+    assert!(matches!(
+        writer.attempt(Stage::Wait, Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Attempt::Busy { .. }
+    ));
     assert_eq!(intents().await, 1);
     assert_eq!(
-        writer.release(OP_TIMEOUT).await.unwrap(),
+        writer.release(Deadline::after(OP_TIMEOUT)).await.unwrap(),
         Released::NotFound,
         "a marker counted as a claim"
     );
@@ -409,13 +433,13 @@ async fn permits_are_limited_and_incompatible_modes_rejected() {
     for other in [permit(4), Mode::Exclusive, Mode::Shared] {
         let mut contender = contend(&two, "k", other, 30_000);
         for stage in [Stage::Try, Stage::First, Stage::Wait] {
-            let error = contender.attempt(stage, OP_TIMEOUT).await.unwrap_err();
+            let error = contender.attempt(stage, Deadline::after(OP_TIMEOUT)).await.unwrap_err();
             assert!(matches!(error, Error::Configuration(_)), "{error}");
             let text = error.to_string();
             assert!(text.contains("permit of 3") && text.contains(&other.to_string()), "{text}");
         }
     }
-    held[0].release(OP_TIMEOUT).await.unwrap();
+    held[0].release(Deadline::after(OP_TIMEOUT)).await.unwrap();
     try_once(&mut fourth).await.unwrap();
     assert_eq!(file.rows().await.len(), 3);
 }
@@ -435,7 +459,7 @@ async fn expired_claims_of_unused_keys_are_swept() {
     // A client's first release triggers a sweep.
     let mut other = contend(&lock, "other", Mode::Exclusive, 1000);
     try_once(&mut other).await.unwrap();
-    other.release(OP_TIMEOUT).await.unwrap();
+    other.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
     assert_eq!(file.rows().await, []);
 }
 
@@ -446,7 +470,7 @@ async fn deleting_rows_ends_the_lock_and_frees_the_key() {
     let mut holder = contend(&lock, "k", Mode::Exclusive, 30_000);
     let (first, _) = try_once(&mut holder).await.unwrap();
     file.raw().await.execute("DELETE FROM lockkit_claims").await.unwrap();
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
     let (second, _) = try_once(&mut contend(&lock, "k", Mode::Exclusive, 1000)).await.unwrap();
     assert!(second > first);
 }
@@ -457,9 +481,9 @@ async fn a_dropped_table_is_recreated() {
     let lock = file.lock();
     let mut holder = contend(&lock, "k", Mode::Exclusive, 30_000);
     let (first, _) = try_once(&mut holder).await.unwrap();
-    holder.renew(OP_TIMEOUT).await.unwrap();
+    holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap();
     file.raw().await.execute("DROP TABLE lockkit_claims").await.unwrap();
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
     let (second, _) = try_once(&mut contend(&lock, "k", Mode::Exclusive, 1000)).await.unwrap();
     assert!(second > first, "{second} after {first}");
 }
@@ -473,19 +497,23 @@ async fn deleting_the_file_ends_its_locks() {
     let mut waiter = contend(&two, "k", Mode::Exclusive, 30_000);
     let (first, _) = try_once(&mut holder).await.unwrap();
     assert!(matches!(
-        waiter.attempt(Stage::First, OP_TIMEOUT).await.unwrap(),
+        waiter.attempt(Stage::First, Deadline::after(OP_TIMEOUT)).await.unwrap(),
         Attempt::Busy { .. }
     ));
-    holder.renew(OP_TIMEOUT).await.unwrap();
+    holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap();
     file.delete();
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert!(matches!(holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
     // Both clients have connections to the old file.
-    let Attempt::Granted { fence, .. } = waiter.attempt(Stage::Wait, OP_TIMEOUT).await.unwrap()
+    let Attempt::Granted { fence, .. } =
+        waiter.attempt(Stage::Wait, Deadline::after(OP_TIMEOUT)).await.unwrap()
     else {
         panic!("the key should be free in the new file")
     };
     assert!(fence.unwrap() > first, "the fencing token did not increase");
     assert!(try_once(&mut contend(&one, "k", Mode::Exclusive, 1000)).await.is_none());
-    assert_eq!(holder.release(OP_TIMEOUT).await.unwrap(), Released::NotFound);
-    assert!(matches!(waiter.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert_eq!(holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::NotFound);
+    assert!(matches!(
+        waiter.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
 }

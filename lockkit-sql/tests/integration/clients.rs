@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use conformance_tests::{is_on_time, stall_time};
 use lockkit_core::{
-    DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require, Settings,
-    Stage, Which,
+    Deadline, DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require,
+    Settings, Stage, Which,
 };
 use lockkit_sql::{SqliteLock, SqliteOptions};
 use sqlx::Executor;
@@ -79,7 +79,10 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     blocker.execute("BEGIN IMMEDIATE").await.unwrap();
 
     let mut contender = contend(lock, "k", Mode::Exclusive, 30_000);
-    let error = contender.attempt(Stage::Try, Duration::from_millis(200)).await.unwrap_err();
+    let error = contender
+        .attempt(Stage::Try, Deadline::after(Duration::from_millis(200)))
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("has locked the database"), "{error}");
 
     // The first call starts the monitor that records stalls of this process.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use conformance_tests::is_on_time;
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Error, LockExt, Mode, Renewal, Request, Settings};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Mode, Renewal, Request, Settings};
 use lockkit_sql::{SqliteLock, SqliteOptions, Strategy, sqlite_schema};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteLockingMode, SqlitePoolOptions};
 use sqlx::{AssertSqlSafe, ConnectOptions, Executor};
@@ -211,11 +211,17 @@ async fn a_retargeted_symlink_is_detected() {
     let lock = SqliteLock::open(&link, Settings::default()).unwrap();
     let mut holder = contend(&lock, "k", Mode::Exclusive, 30_000);
     try_once(&mut holder).await.unwrap();
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(
+        holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
 
     let new = file.dir.path().join("new.db");
     point_link_at(&new);
-    assert!(!matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(!matches!(
+        holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
     try_once(&mut contend(&lock, "k", Mode::Exclusive, 30_000)).await.unwrap();
     let direct = SqliteLock::open(&new, Settings::default()).unwrap();
     assert!(try_once(&mut contend(&direct, "k", Mode::Exclusive, 30_000)).await.is_none());
@@ -321,7 +327,7 @@ async fn a_full_disk_is_a_transient_error() {
     let error = loop {
         let mut contender =
             contend(&lock, &format!("{:0>400}", held.len()), Mode::Exclusive, 30_000);
-        match contender.attempt(lockkit_core::Stage::Try, OP_TIMEOUT).await {
+        match contender.attempt(lockkit_core::Stage::Try, Deadline::after(OP_TIMEOUT)).await {
             Ok(_) => held.push(contender),
             Err(error) => break error,
         }
@@ -330,9 +336,12 @@ async fn a_full_disk_is_a_transient_error() {
     assert!(error.to_string().contains("disk is full"), "{error}");
     assert!(std::error::Error::source(&error).is_some());
     assert!(held.len() > 3);
-    assert!(matches!(held[0].renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(
+        held[0].renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
     for contender in &mut held {
-        contender.release(OP_TIMEOUT).await.unwrap();
+        contender.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
     }
     let mut again = contend(&lock, &format!("{:0>400}", 0), Mode::Exclusive, 30_000);
     assert!(try_once(&mut again).await.is_some());
@@ -379,7 +388,10 @@ async fn pool_options_are_validated_and_preserved() {
     let other =
         SqliteLock::from_pool(&pool, Settings::default(), SqliteOptions::default()).unwrap();
     assert!(try_once(&mut contend(&other, "k", Mode::Exclusive, 30_000)).await.is_none());
-    assert!(matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(
+        holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+        Renewal::Extended(_)
+    ));
     drop(taken);
 }
 

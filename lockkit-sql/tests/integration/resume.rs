@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockkit_core::{
-    Contender, DistributedLock, Key, Mode, Released, Renewal, Resumption, Settings, Token, Which,
+    Contender, Deadline, DistributedLock, Key, Mode, Released, Renewal, Resumption, Settings,
+    Token, Which,
 };
 use lockkit_sql::{SqliteLock, SqliteOptions, Strategy};
 
@@ -25,7 +26,7 @@ fn contend(
 
 /// Returns the fencing token, or `None` if the claim is gone.
 async fn resume(contender: &mut Box<dyn Contender>, from: Token) -> Option<u64> {
-    match contender.resume(&[from], OP_TIMEOUT).await.unwrap() {
+    match contender.resume(&[from], Deadline::after(OP_TIMEOUT)).await.unwrap() {
         Resumption::Resumed { fence, .. } => Some(fence.unwrap()),
         Resumption::Gone => None,
     }
@@ -51,9 +52,12 @@ async fn assert_only_the_resumed_claim_changes(
         assert_eq!(resume(&mut new, from).await, Some(fence));
         assert_eq!(resume(&mut new, from).await, Some(fence), "a retry");
         assert_eq!(resume(&mut contend(lock, &key, mode, "").0, from).await, None);
-        assert!(matches!(old.renew(OP_TIMEOUT).await.unwrap(), Renewal::Gone));
-        assert_eq!(old.linger(Duration::ZERO, OP_TIMEOUT).await.unwrap(), Some(Released::NotFound));
-        assert_eq!(old.release(OP_TIMEOUT).await.unwrap(), Released::NotFound);
+        assert!(matches!(old.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(), Renewal::Gone));
+        assert_eq!(
+            old.linger(Duration::ZERO, Deadline::after(OP_TIMEOUT)).await.unwrap(),
+            Some(Released::NotFound)
+        );
+        assert_eq!(old.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::NotFound);
         assert!(!lock.force_release(&key, Which::Token(from)).await.unwrap());
         resumed.push((new, token, fence, label));
     }
@@ -62,8 +66,11 @@ async fn assert_only_the_resumed_claim_changes(
         assert_eq!((holder.token, holder.fence), (Some(token), Some(fence)));
         assert_eq!((holder.mode, holder.holders), (mode, count - index));
         assert_eq!(holder.label.unwrap_or_default(), label);
-        assert!(matches!(contender.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
-        assert_eq!(contender.release(OP_TIMEOUT).await.unwrap(), Released::Freed);
+        assert!(matches!(
+            contender.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
+        assert_eq!(contender.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::Freed);
         assert_eq!(resume(&mut contend(lock, &key, mode, "").0, token).await, None, "released");
     }
     assert_eq!(lock.inspect(&key).await.unwrap(), None);
@@ -152,7 +159,7 @@ mod servers {
             let (fence, _) = try_once(&mut holder).await.unwrap();
             db.sql("SET GLOBAL read_only = 1");
             let (mut next, _) = contend(&lock, &key, Mode::Exclusive, "");
-            let error = next.resume(&[token], OP_TIMEOUT).await.unwrap_err();
+            let error = next.resume(&[token], Deadline::after(OP_TIMEOUT)).await.unwrap_err();
             assert!(error.to_string().contains("read-only"), "{error}");
             db.sql("SET GLOBAL read_only = 0");
             assert_eq!(resume(&mut next, token).await, Some(fence));

@@ -1,7 +1,7 @@
 //! Concurrent renewals in SQLite share a statement, with the same conditions as a single renewal.
 
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{Contender, Mode, Renewal};
+use lockkit_core::{Contender, Deadline, Mode, Renewal};
 use lockkit_sql::SqliteLock;
 use sqlx::{AssertSqlSafe, Executor};
 use tokio::task::JoinSet;
@@ -32,7 +32,13 @@ async fn renew_all(holders: Holders) -> Vec<bool> {
     let mut tasks = JoinSet::new();
     for (index, mut holder) in holders.into_iter().enumerate() {
         tasks.spawn(async move {
-            (index, matches!(holder.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)))
+            (
+                index,
+                matches!(
+                    holder.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+                    Renewal::Extended(_)
+                ),
+            )
         });
     }
     let mut results = tasks.join_all().await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, LockExt, Mode};
+use lockkit_core::{Deadline, DistributedLock, LockExt, Mode};
 use lockkit_sql::SqliteLock;
 use sqlx::Executor;
 
@@ -56,7 +56,7 @@ async fn a_sweep_spares_expired_keys_that_are_granted_during_it() {
         for key in &keys {
             let mut expired = contend(&lock, key, Mode::Exclusive, 60_000);
             try_once(&mut expired).await.unwrap();
-            expired.linger(Duration::ZERO, OP_TIMEOUT).await.unwrap();
+            expired.linger(Duration::ZERO, Deadline::after(OP_TIMEOUT)).await.unwrap();
         }
         let sweeper = client(&db, "table").acquire("sweeper").await.unwrap();
 

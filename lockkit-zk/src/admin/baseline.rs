@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::{Bare, Error, Result, Token};
+use lockkit_core::{Baseline, Error, Result, Token};
 use tokio::runtime::Handle;
 use zookeeper_client::{Acls, CreateMode, Error as ZkError};
 
@@ -35,7 +35,7 @@ async fn send_requests(store: &Arc<Store>, lock: String, runtime: Option<Handle>
                 let children = listed.map_err(to_error)?;
                 let uncontended = children.len() == 1 || parse_claims(children).len() == 1;
                 zk.delete(&format!("{path_prefix}{sequence}"), None).await.map_err(to_error)?;
-                return if uncontended { Ok(()) } else { Err(Bare::busy()) };
+                return if uncontended { Ok(()) } else { Err(Baseline::busy()) };
             }
             Err(ZkError::NoNode) => store.create_container(&zk, &lock).await.map(drop)?,
             Err(error) => return Err(to_error(error)),

@@ -1,6 +1,6 @@
 //! Operations that do not belong to a claim: inspection, forced release, watermarks and diagnostics.
 
-pub(crate) mod baseline;
+mod baseline;
 mod deployment;
 mod identity;
 mod inspect;
@@ -12,9 +12,13 @@ mod preflight;
 mod servers;
 mod watermark;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use lockkit_core::{AdminOps, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which};
+use lockkit_core::{
+    AdminOps, Baseline, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which,
+};
+use tokio::runtime::Handle;
 
 use self::deployment::Thoroughness;
 use crate::error::RequestResult;
@@ -82,6 +86,13 @@ impl AdminOps for Store {
         deadline: Deadline,
     ) -> Result<Page> {
         Ok(Page::new(self.read_watermark_names(prefix, deadline).await?, None))
+    }
+
+    fn baseline(self: Arc<Self>, key: &Key) -> Option<Baseline> {
+        let lock = self.lock_path(key);
+        let runtime = Handle::try_current().ok();
+        let store = Arc::clone(&self);
+        Some(Baseline::new(&self.core, async move { baseline::cycle(store, lock?, runtime).await }))
     }
 }
 

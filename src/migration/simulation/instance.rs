@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, DistributedLock, Key, Mode, Renewal, Stage, Token,
+    Attempt, BootInstant, Claim, Deadline, DistributedLock, Key, Mode, Renewal, Stage, Token,
 };
 
 use super::store::{OP_TIMEOUT, TTL, World};
@@ -50,7 +50,7 @@ pub(super) async fn run(
         let stage = if world.percent(25) { Stage::Try } else { Stage::Wait };
         // A waiter that never gives up turns a deadlock into a lack of progress.
         let grant = loop {
-            match contender.attempt(stage, OP_TIMEOUT).await {
+            match contender.attempt(stage, Deadline::after(OP_TIMEOUT)).await {
                 Ok(Attempt::Granted { fence, lease }) if world.now() < lease.deadline() => {
                     break Some((offset.apply(fence.unwrap()).unwrap(), lease.deadline()));
                 }
@@ -64,7 +64,7 @@ pub(super) async fn run(
             history.lock().grant(token, fence, world.now(), deadline);
             while world.percent(30) {
                 world.sleep_up_to(TTL / 3).await;
-                match contender.renew(OP_TIMEOUT).await {
+                match contender.renew(Deadline::after(OP_TIMEOUT)).await {
                     _ if world.now() >= deadline => break,
                     Ok(Renewal::Extended(lease)) => deadline = lease.deadline(),
                     Ok(Renewal::Gone) => panic!("the store lost a claim before its deadline"),
@@ -75,7 +75,7 @@ pub(super) async fn run(
             world.sleep_up_to(Duration::from_millis(100)).await;
             history.lock().holder.take_if(|(holder, _)| *holder == token);
         }
-        while contender.release(OP_TIMEOUT).await.is_err() {}
+        while contender.release(Deadline::after(OP_TIMEOUT)).await.is_err() {}
         world.sleep_up_to(Duration::from_millis(200)).await;
     }
 }

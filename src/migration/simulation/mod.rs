@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Attempt, Claim, DistributedLock, FenceOffset, Key, Mode, Stage};
+use lockkit_core::{Attempt, Claim, Deadline, DistributedLock, FenceOffset, Key, Mode, Stage};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -73,7 +73,7 @@ impl Fleet {
         loop {
             let fences = self.stores.each_ref().map(|store| store.state.lock().last_fence);
             let stores = self.migration(offsets).stores;
-            match stores.switch_to(target, fences).await {
+            match stores.switch_to(target, fences, Deadline::after(OP_TIMEOUT)).await {
                 Ok(source) if source.store == target => return source.offset,
                 Ok(source) => panic!("the command succeeded, but the source is {source:?}"),
                 Err(error) => assert!(error.is_retryable(), "{error}"),
@@ -163,7 +163,8 @@ async fn a_lease_ends_before_either_store_frees_the_claim() {
         let [old, new] = stores.each_ref().map(|store| store.client(FenceOffset::ZERO));
         let migration = Migration::new(old, new, None).unwrap();
         let claim = Claim::new(Key::new("stock").unwrap(), Mode::Exclusive, TTL);
-        let attempt = migration.contend(claim).attempt(Stage::Try, OP_TIMEOUT).await;
+        let attempt =
+            migration.contend(claim).attempt(Stage::Try, Deadline::after(OP_TIMEOUT)).await;
         let Ok(Attempt::Granted { lease, .. }) = attempt else { continue };
         grants += 1;
         for store in &stores {

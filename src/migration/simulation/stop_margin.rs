@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lockkit_core::{
-    Attempt, BootInstant, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Key,
-    Lease, LeaseKind, Mode, Released, Renewal, Result, Settings, Stage,
+    Attempt, BootInstant, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, Deadline,
+    DistributedLock, Key, Lease, LeaseKind, Mode, Released, Renewal, Result, Settings, Stage,
 };
 
 use crate::migration::{Migration, Side};
@@ -28,17 +28,22 @@ impl Script {
     }
 }
 
-#[async_trait::async_trait]
-impl Contender for Script {
-    async fn attempt(&mut self, _: Stage, _: Duration) -> Result<Attempt> {
-        Ok(Attempt::Granted { fence: None, lease: self.next_lease() })
+struct ScriptedClaim(Script, Claim);
+
+impl ClaimOps for ScriptedClaim {
+    fn claim(&self) -> &Claim {
+        &self.1
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
-        Ok(Renewal::Extended(self.next_lease()))
+    async fn attempt(&mut self, _: Stage, _: Deadline) -> Result<Attempt> {
+        Ok(Attempt::Granted { fence: None, lease: self.0.next_lease() })
     }
 
-    async fn release(&mut self, _: Duration) -> Result<Released> {
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
+        Ok(Renewal::Extended(self.0.next_lease()))
+    }
+
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         Ok(Released::Freed)
     }
 }
@@ -46,18 +51,13 @@ impl Contender for Script {
 #[derive(Debug)]
 struct Client(Core, Script);
 
-#[async_trait::async_trait]
 impl DistributedLock for Client {
     fn core(&self) -> &Core {
         &self.0
     }
 
-    fn contend(&self, _: Claim) -> Box<dyn Contender> {
-        Box::new(self.1.clone())
-    }
-
-    async fn ping(&self) -> Result<()> {
-        Ok(())
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        ScriptedClaim(self.1.clone(), claim).into_contender()
     }
 }
 
@@ -71,7 +71,7 @@ async fn renewals_before_the_grant(ages: &'static [u64]) -> usize {
     let migration = Migration::new(old, new, None).unwrap();
     let mut claim = Claim::new(Key::new("stock").unwrap(), Mode::Exclusive, TTL);
     claim.stop_margin = TTL / 6;
-    let attempt = migration.contend(claim).attempt(Stage::Try, TTL).await;
+    let attempt = migration.contend(claim).attempt(Stage::Try, Deadline::after(TTL)).await;
     assert!(matches!(attempt, Ok(Attempt::Granted { .. })), "{attempt:?}");
     scripts[1].responses.load(Ordering::SeqCst) - 1
 }

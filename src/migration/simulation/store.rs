@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{
-    Attempt, BootInstant, Capabilities, Claim, Consistency, Contender, Core, DistributedLock,
-    Error, FenceOffset, Fencing, Key, Lease, LeaseKind, Released, Renewal, Result, Settings, Stage,
-    Token, Wake,
+    Admin, AdminOps, Attempt, BootInstant, Capabilities, Claim, ClaimOps, Consistency, Contender,
+    Core, Deadline, DistributedLock, Error, FenceOffset, Fencing, Key, Lease, LeaseKind, Memory,
+    Released, Renewal, Result, Settings, Stage, Token, Wake,
 };
 use tokio::time::{Instant, sleep};
 
@@ -108,36 +108,45 @@ impl Store {
 #[derive(Debug)]
 struct Client(Core, Store);
 
-#[async_trait::async_trait]
 impl DistributedLock for Client {
     fn core(&self) -> &Core {
         &self.0
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(ModelContender(self.1.clone(), claim.token))
+        ModelContender(self.1.clone(), claim).into_contender()
     }
 
-    async fn ping(&self) -> Result<()> {
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        // The calls of an in-memory client run in the caller's task, and therefore in simulated time.
+        Some(Arc::new(self.1.clone()).into_admin(Memory::new().core()))
+    }
+}
+
+impl AdminOps for Store {
+    async fn ping(&self, _: Deadline) -> Result<()> {
         Ok(())
     }
 
-    async fn watermark(&self, _: &Key) -> Result<u64> {
-        self.1.request(|state, _| state.watermark).await
+    async fn watermark(&self, _: &Key, _: Deadline) -> Result<u64> {
+        self.request(|state, _| state.watermark).await
     }
 
-    async fn raise_watermark(&self, _: &Key, value: u64) -> Result<()> {
-        self.1.request(move |state, _| state.watermark = state.watermark.max(value)).await
+    async fn raise_watermark(&self, _: &Key, value: u64, _: Deadline) -> Result<()> {
+        self.request(move |state, _| state.watermark = state.watermark.max(value)).await
     }
 }
 
 #[derive(Debug)]
-struct ModelContender(Store, Token);
+struct ModelContender(Store, Claim);
 
-#[async_trait::async_trait]
-impl Contender for ModelContender {
-    async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
-        let token = self.1;
+impl ClaimOps for ModelContender {
+    fn claim(&self) -> &Claim {
+        &self.1
+    }
+
+    async fn attempt(&mut self, stage: Stage, _: Deadline) -> Result<Attempt> {
+        let token = self.1.token;
         let lease = Lease::new(self.0.world.now(), TTL);
         let queues = self.0.fair && stage != Stage::Try;
         let attempt = move |state: &mut State, now| {
@@ -161,8 +170,8 @@ impl Contender for ModelContender {
         self.0.request(attempt).await
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
-        let token = self.1;
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
+        let token = self.1.token;
         let lease = Lease::new(self.0.world.now(), TTL);
         let renew = move |state: &mut State, now| match &mut state.holder {
             Some((holder, _, expires)) if *holder == token => {
@@ -174,8 +183,8 @@ impl Contender for ModelContender {
         self.0.request(renew).await
     }
 
-    async fn release(&mut self, _: Duration) -> Result<Released> {
-        let token = self.1;
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
+        let token = self.1.token;
         let release = move |state: &mut State, _| {
             state.queue.retain(|(waiter, _)| *waiter != token);
             let held = state.holder.take_if(|(holder, ..)| *holder == token);

@@ -10,10 +10,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit::fencing::FenceCheck;
 use lockkit::{Cursor, DistributedLock, Error, Key, LockExt, Memory, Request};
 use lockkit_core::support::{BackendError, Outcome};
-use lockkit_core::testing::{Fault, Faulty, Op};
 
 const KEY: &str = "sync:postgres://app:hunter2@db/shop";
 const MASKED: &str = "sync:postgres://app:***@db/shop";

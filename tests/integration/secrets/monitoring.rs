@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use conformance_tests::eventually;
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit::{DistributedLock, Error, LockExt, Memory, Metrics, Traces, Which};
-use lockkit_core::testing::{Fault, Faulty, Op};
 use metrics::{Counter, Gauge, Histogram, KeyName, Metadata, Recorder, SharedString, Unit};
 use tracing::field::Field;
 use tracing::span::{Attributes, Id};

@@ -29,11 +29,11 @@ async fn redis() {
     server.command(&["RPUSH", KEY, "item"]).unwrap();
     let unrelated = lock.acquire(KEY).await.unwrap_err();
 
-    lock.raise_watermark(&key(), 1).await.unwrap();
+    lock.administer().raise_watermark(&key(), 1).await.unwrap();
     let corrupt =
         "for _, name in ipairs(redis.call('KEYS', '*')) do redis.call('SET', name, 'x') end";
     server.command(&["EVAL", corrupt, "0"]).unwrap();
-    let watermark = lock.watermark(&key()).await.unwrap_err();
+    let watermark = lock.administer().watermark(&key()).await.unwrap_err();
     assert_masked(&[(unrelated, "is not a lock"), (watermark, "watermark")]);
 
     // Only some versions of the server name the key.
@@ -79,7 +79,7 @@ async fn kubernetes() {
     let lock = open(&without_get);
     assert_masked(&[
         (lock.inspect(&key()).await.unwrap_err(), "cannot get"),
-        (lock.watermark(&key()).await.unwrap_err(), "cannot get"),
+        (lock.administer().watermark(&key()).await.unwrap_err(), "cannot get"),
         (guard.release().await.unwrap_err(), "cannot update"),
         (open(&format!("{without_get}&names=raw")).acquire(KEY).await.unwrap_err(), "valid name"),
     ]);

@@ -22,7 +22,7 @@ impl Lockkit {
 /// Returns the version of the server at `url`.
 pub async fn version(url: &str) -> String {
     let lock = lockkit::connect(url).await.expect("failed to connect");
-    let servers = lock.servers().await.unwrap_or_default();
+    let servers = lock.administer().servers().await.unwrap_or_default();
     servers.into_iter().find_map(|server| server.version).unwrap_or_default()
 }
 

@@ -145,7 +145,7 @@ impl JobRun {
 /// still needs a run.
 ///
 /// # Errors
-/// Any error of [`DistributedLock::watermark`], or [`Error::Configuration`] if the record is implausible.
+/// Any error of [`Administrator::watermark`](crate::Administrator::watermark), or [`Error::Configuration`] if the record is implausible.
 ///
 /// # Cancel safety
 /// Cancel-safe.

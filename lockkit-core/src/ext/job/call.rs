@@ -12,7 +12,7 @@ use super::record::{self, NONE_STARTED, Record, now, to_time};
 use super::report::{self, CallResult, JobTimes};
 use super::run::JobRun;
 use super::selection::{Handled, Selection};
-use crate::api::{Core, DistributedLock, Guard, possible_data_loss};
+use crate::api::{Administrator, Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
 use crate::types::{BootInstant, DataLoss, Error, Key, Request, Result, Wait};
 use crate::util::{Backoff, read_in_order};
@@ -162,7 +162,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     /// store, a read that starts over after every failure might never finish.
     async fn read_with_retries(&self, retry: Retry<'_>) -> Result<Record> {
         let names = Record::watermarks(&self.names);
-        let read = |name| self.retry(retry, move || self.lock.watermark(name));
+        let read = |name| self.retry(retry, move |admin| admin.watermark(Key::as_str(name)));
         let values = read_in_order(&names, read).await?;
         Ok(Record::take(&self.names, &mut values.into_iter()))
     }
@@ -190,7 +190,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             return Ok(None);
         }
 
-        let loss = self.retry(retry, || possible_data_loss(self.lock, &self.names.origin)).await?;
+        let loss = self.retry(retry, |admin| admin.possible_data_loss(&self.names.origin)).await?;
         let occurrence_age = Duration::from_millis(now(self.core()).saturating_sub(slot.at));
         Ok(loss.filter(|loss| loss.age <= occurrence_age))
     }
@@ -209,7 +209,8 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
                 acquired => return acquired.map(Acquisition::Locked),
             };
 
-            let observe = || holder::observe(self.lock, &self.names.key, request.outlasts_close);
+            let observe =
+                |admin| holder::observe(self.lock, admin, &self.names.key, request.outlasts_close);
             let sent = scheduler.now();
             let holder = self.retry(Retry::Always, observe).await?;
             let received = scheduler.now();
@@ -358,10 +359,14 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     }
 
     async fn raise(&self, retry: Retry<'_>, name: &Key, value: u64) -> Result<()> {
-        self.retry(retry, || self.lock.raise_watermark(name, value)).await
+        self.retry(retry, |admin| admin.raise_watermark(name, value)).await
     }
 
-    async fn retry<T, F>(&self, retry: Retry<'_>, request: impl Fn() -> F) -> Result<T>
+    async fn retry<T, F>(
+        &self,
+        retry: Retry<'_>,
+        request: impl Fn(Administrator<'a>) -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
@@ -370,7 +375,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             Retry::Always => error.is_retryable(),
             Retry::WhileHeld(guard) => error.is_retryable() && guard.is_held(),
         };
-        record::retry(self.core(), self.ttl, is_transient, request).await
+        record::retry(self.lock, self.ttl, is_transient, request).await
     }
 
     fn core(&self) -> &'a Core {

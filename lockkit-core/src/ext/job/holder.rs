@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::decision::Occupant;
-use crate::api::DistributedLock;
+use crate::LockExt;
+use crate::api::{Administrator, DistributedLock};
 use crate::types::{BootInstant, Error, Key, Mode, Request, Result};
 
 /// How long after its lease a store may still report a holder.
@@ -61,6 +62,7 @@ impl RenewalWatch {
 /// Returns the holder of `key`, unless the key is free or held in another mode.
 pub(super) async fn observe<L>(
     lock: &L,
+    admin: Administrator<'_>,
     key: &Key,
     outlasts_close: bool,
 ) -> Result<Option<Observed>>
@@ -68,7 +70,7 @@ where
     L: DistributedLock + ?Sized,
 {
     let request = Request { outlasts_close, ..Request::from(key) };
-    match inspect(lock, key).await {
+    match inspect(admin, key).await {
         Err(Error::Unsupported(_) | Error::Permission(_)) => match probe(lock, request).await {
             // The key is held as a semaphore.
             Err(Error::Configuration(_)) => Ok(None),
@@ -83,7 +85,7 @@ pub(super) async fn occupancy<L>(lock: &L, key: &Key) -> Result<Occupancy>
 where
     L: DistributedLock + ?Sized,
 {
-    let holder = match inspect(lock, key).await {
+    let holder = match inspect(lock.administer(), key).await {
         Err(Error::Unsupported(_)) => probe(lock, key.into()).await.map_err(|error| {
             format!("this store reveals a holder only to a client that can lock the key: {error}")
         }),
@@ -100,8 +102,8 @@ where
     })
 }
 
-async fn inspect<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<Option<Observed>> {
-    let holder = match lock.inspect(key).await {
+async fn inspect(admin: Administrator<'_>, key: &Key) -> Result<Option<Observed>> {
+    let holder = match admin.inspect(key).await {
         // The key has a value that is not a claim.
         Err(Error::Configuration(_)) => None,
         holder => holder?,
@@ -120,7 +122,7 @@ async fn probe<L: DistributedLock + ?Sized>(
     request: Request,
 ) -> Result<Option<Observed>> {
     let mode = if lock.core().capabilities().shared { Mode::Shared } else { Mode::Exclusive };
-    let Some(guard) = lock.try_acquire_with(request.mode(mode)).await? else {
+    let Some(guard) = lock.try_acquire(request.mode(mode)).await? else {
         return Ok(Some(Observed {
             occupant: Occupant::Unidentified,
             label: None,

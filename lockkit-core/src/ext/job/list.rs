@@ -9,6 +9,7 @@ use super::record::Record;
 use super::schedule::Schedule;
 use super::selection::{Selection, TimetableId};
 use super::status::{self, JobStatus};
+use crate::LockExt;
 use crate::api::DistributedLock;
 use crate::types::{Key, Result};
 use crate::util::{fnv1a, read_in_order};
@@ -41,7 +42,7 @@ pub(crate) async fn jobs<L>(lock: &L, prefix: &str) -> Result<Vec<JobStatus>>
 where
     L: DistributedLock + ?Sized,
 {
-    let names = lock.list_watermarks(COMMON_PREFIX).await?;
+    let names = lock.administer().list_watermarks(COMMON_PREFIX).await?;
     let jobs = group(&names, prefix);
     // A few requests at a time, which leaves connections for the client's locks.
     let read = |first| read_all(lock, &jobs, first);
@@ -140,8 +141,10 @@ async fn read_with_fallback<L>(lock: &L, names: &[Key]) -> Result<Vec<u64>>
 where
     L: DistributedLock + ?Sized,
 {
-    match lock.watermarks(names).await {
-        Err(error) if error.is_retryable() => read_in_order(names, |n| lock.watermark(n)).await,
+    match lock.administer().watermarks(names).await {
+        Err(error) if error.is_retryable() => {
+            read_in_order(names, |n| lock.administer().watermark(n)).await
+        }
         values => values,
     }
 }

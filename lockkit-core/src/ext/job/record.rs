@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::attempt::{Attempt, Progress};
 use super::names::{Name, PREFIXES, RecordNames, details_prefix, schedules_prefix};
 use super::selection::{Handled, Selection};
-use crate::api::{Core, DistributedLock};
+use crate::LockExt;
+use crate::api::{Administrator, Core, DistributedLock};
 use crate::types::{Error, Key, Result};
 use crate::util::Backoff;
 
@@ -64,7 +65,7 @@ impl Record {
     where
         L: DistributedLock + ?Sized,
     {
-        let values = lock.watermarks(&Self::watermarks(names)).await?;
+        let values = lock.administer().watermarks(&Self::watermarks(names)).await?;
         Ok(Self::take(names, &mut values.into_iter()))
     }
 
@@ -86,19 +87,20 @@ impl Record {
 
 /// Repeats a read or write of the record after transient errors, for up to `limit`. Like a renewal,
 /// a slow request may use all of that time.
-pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
-    core: &Core,
+pub(super) async fn retry<'a, T, F: Future<Output = Result<T>>>(
+    lock: &'a (impl DistributedLock + ?Sized),
     limit: Duration,
     is_transient: impl Fn(&Error) -> bool,
-    request: impl Fn() -> F,
+    request: impl Fn(Administrator<'a>) -> F,
 ) -> Result<T> {
+    let core = lock.core();
     let scheduler = core.scheduler();
     let (min, max) = core.settings().poll;
     let mut backoff = Backoff::between(min, max);
     let give_up_at = scheduler.now() + limit;
     loop {
         let deadline = core.deadline(give_up_at.since(scheduler.now()));
-        match deadline.scope(request()).await {
+        match request(lock.administer().until(deadline)).await {
             Err(error) if is_transient(&error) && scheduler.now() < give_up_at => {}
             result => return result,
         }
@@ -127,7 +129,7 @@ where
     L: DistributedLock + ?Sized,
 {
     let Ok(names) = RecordNames::new(key) else { return Ok(None) };
-    let millis = lock.watermark(&names.success).await?;
+    let millis = lock.administer().watermark(&names.success).await?;
     Ok((millis != 0).then(|| to_time(millis)))
 }
 
@@ -138,44 +140,46 @@ pub(crate) async fn forget<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> 
     let mut existed = false;
     // Schedules go first: without the success, their latest occurrence would be due again.
     if let Some(started) = &names.started
-        && lock.watermark(started).await? != 0
+        && lock.administer().watermark(started).await? != 0
     {
-        for name in lock.list_watermarks(&schedules_prefix(key)).await? {
+        for name in lock.administer().list_watermarks(&schedules_prefix(key)).await? {
             // Other names belong to keys that start with this one.
             if Name::parse(&name) == Some(Name::Schedule(key.as_str())) {
-                lock.remove_watermark(&name).await?;
+                lock.administer().remove_watermark(&name).await?;
             }
         }
-        for name in lock.list_watermarks(&details_prefix(key)).await? {
+        for name in lock.administer().list_watermarks(&details_prefix(key)).await? {
             if matches!(Name::parse(&name), Some(Name::Detail { .. })) {
-                lock.remove_watermark(&name).await?;
+                lock.administer().remove_watermark(&name).await?;
             }
         }
-        existed = lock.remove_watermark(started).await?;
+        existed = lock.administer().remove_watermark(started).await?;
     }
     // These only describe a job, so they do not prove that it exists.
-    lock.remove_watermark(&names.retry).await?;
-    lock.remove_watermark(&names.attempt).await?;
-    lock.remove_watermark(&names.selection).await?;
-    existed |= lock.remove_watermark(&names.success).await?;
-    Ok(lock.remove_watermark(&names.origin).await? || existed)
+    lock.administer().remove_watermark(&names.retry).await?;
+    lock.administer().remove_watermark(&names.attempt).await?;
+    lock.administer().remove_watermark(&names.selection).await?;
+    existed |= lock.administer().remove_watermark(&names.success).await?;
+    Ok(lock.administer().remove_watermark(&names.origin).await? || existed)
 }
 
 /// Copies the records of all jobs to another store, where they replace only older ones. A store
 /// without watermarks has none.
 ///
 /// # Errors
-/// Any error of [`DistributedLock::list_watermarks`] or [`DistributedLock::raise_watermark`].
+/// Any error of [`Administrator::list_watermarks`](crate::Administrator::list_watermarks) or [`Administrator::raise_watermark`](crate::Administrator::raise_watermark).
 ///
 /// # Cancel safety
 /// If cancelled, only some records may have been copied. It is safe to repeat.
 pub async fn copy_job_records(from: &dyn DistributedLock, to: &dyn DistributedLock) -> Result<()> {
-    if let Err(Error::Unsupported(_)) = from.watermark(&Key::new(PREFIXES[0])?).await {
+    if let Err(Error::Unsupported(_)) = from.administer().watermark(PREFIXES[0]).await {
         return Ok(());
     }
     for prefix in PREFIXES {
-        for name in from.list_watermarks(prefix).await? {
-            to.raise_watermark(&name, from.watermark(&name).await?).await?;
+        for name in from.administer().list_watermarks(prefix).await? {
+            to.administer()
+                .raise_watermark(&name, from.administer().watermark(&name).await?)
+                .await?;
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use super::attempt::{Attempt, Ending, Progress};
 use super::names::RecordNames;
 use super::record::retry;
 use super::report::{self, CallResult, JobTimes};
-use crate::api::{Core, DistributedLock, Guard};
+use crate::api::{Administrator, Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
 use crate::types::{BootInstant, Error, Result};
 
@@ -64,8 +64,14 @@ impl JobRun {
         if let Some(lost) = self.guard().loss() {
             return Err(Error::Lost(lost));
         }
-        let write = || lock.raise_watermark(&self.names.success, self.after_success.last_success);
-        retry(&self.core, self.ttl, is_transient, write).await.map_err(|error| {
+        let write = |admin| {
+            Administrator::raise_watermark(
+                admin,
+                &self.names.success,
+                self.after_success.last_success,
+            )
+        };
+        retry(lock, self.ttl, is_transient, write).await.map_err(|error| {
             error.context(&format!(
                 "the job `{}` succeeded, but may run again because recording that failed",
                 self.names.key.redacted()
@@ -78,9 +84,10 @@ impl JobRun {
         self.report(ending);
         let duration = self.core.scheduler().now().since(self.started);
         let ended = Attempt { progress: Progress::Ended(ending, duration), ..self.attempt };
-        let write = || lock.raise_watermark(&self.names.attempt, ended.encode());
+        let write =
+            |admin| Administrator::raise_watermark(admin, &self.names.attempt, ended.encode());
         // A lost lock leaves time for one request, which cannot replace a later attempt.
-        let written = retry(&self.core, self.guard().remaining(), is_transient, write).await;
+        let written = retry(lock, self.guard().remaining(), is_transient, write).await;
         if written.is_err() && ending != Ending::Succeeded {
             self.core.warn(format!(
                 "a failure of the job `{}` could not be recorded, so it is listed as crashed",

@@ -11,6 +11,7 @@ use super::names::RecordNames;
 use super::period::Period;
 use super::record::{NONE_STARTED, Record, now, to_time};
 use super::report;
+use crate::LockExt;
 use crate::api::{Core, DistributedLock};
 use crate::types::{Key, Result};
 use crate::util::redact;
@@ -117,7 +118,7 @@ pub(super) async fn read<L: DistributedLock + ?Sized>(
             Occupancy::Vacant
         };
         let later = [&names.retry, &names.attempt, &names.success].map(Key::clone);
-        let later = lock.watermarks(&later).await?;
+        let later = lock.administer().watermarks(&later).await?;
         let [last_retry, attempt, success] = later.try_into().unwrap_or_default();
         // A run that has ended in the meantime would appear to have crashed.
         let is_current = record.attempt == Attempt::decode(attempt) && record.success == success;
@@ -243,7 +244,7 @@ fn oldest_due(timetable: &dyn Timetable, record: &Record, now: u64) -> Option<u6
 /// Returns the status of one job without its schedule, which only a listing of the store can find.
 ///
 /// # Errors
-/// Any error of [`DistributedLock::watermark`] or [`DistributedLock::inspect`].
+/// Any error of [`Administrator::watermark`](crate::Administrator::watermark) or [`DistributedLock::inspect`].
 ///
 /// # Cancel safety
 /// Cancel-safe.

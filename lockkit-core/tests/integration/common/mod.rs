@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Faulty, Op, TestLock, background_tasks, now};
+use conformance_tests::faulty::{Faulty, Op};
+use lockkit_core::testing::{TestLock, background_tasks, now};
 use lockkit_core::{
     BootInstant, DistributedLock, EventKind, Events, LockExt, Memory, Request, Settings,
 };

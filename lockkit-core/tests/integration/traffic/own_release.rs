@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Faulty, Op};
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use lockkit_core::{DistributedLock, Error, LeaseKind, LockExt, Mode, Request, Settings, Stage};
 use tokio::time::{Instant, sleep, timeout};
 

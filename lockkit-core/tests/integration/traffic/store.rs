@@ -4,11 +4,10 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::testing::{TestLock, core_on_clock_of, now};
 use lockkit_core::{
-    Attempt, Bell, Capabilities, Claim, Contender, Core, DistributedLock, Holder, Key, Lease, Mode,
-    Released, Renewal, Result, Settings, Stage, Token, Wake, Watched,
+    Attempt, Bell, Capabilities, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock,
+    Holder, Key, Lease, Mode, Released, Renewal, Result, Settings, Stage, Token, Wake, Watched,
 };
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -190,12 +189,13 @@ impl DistributedLock for Client {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(ModelContender {
+        ModelContender {
             store: Arc::clone(&self.store),
             claim,
             bell: Arc::default(),
             expects_grant: false,
-        })
+        }
+        .into_contender()
     }
 }
 
@@ -247,9 +247,12 @@ impl ModelContender {
     }
 }
 
-#[async_trait]
-impl Contender for ModelContender {
-    async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
+impl ClaimOps for ModelContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, _: Deadline) -> Result<Attempt> {
         let expects_grant = std::mem::take(&mut self.expects_grant);
         if self.store.kind == Kind::ReadsFirst
             && !expects_grant
@@ -279,12 +282,12 @@ impl Contender for ModelContender {
         self.expects_grant = true;
     }
 
-    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         let lease = self.lease();
         Ok(self.request(|_, _| Renewal::Extended(lease)).await)
     }
 
-    async fn release(&mut self, _: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         let release = |this: &Self, entry: &mut Entry| {
             let kind = this.store.kind;
             let was_held = entry.is_held_by(this.claim.token);
@@ -318,7 +321,7 @@ impl Contender for ModelContender {
         Ok(Released::NotFound)
     }
 
-    async fn watch(&mut self, _: Duration) -> Result<Watched> {
+    async fn watch(&mut self, _: Deadline) -> Result<Watched> {
         Ok(self.request(|_, entry| Watched::of(entry.holder(), entry.watchers.listen())).await)
     }
 

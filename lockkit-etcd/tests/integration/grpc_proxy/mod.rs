@@ -8,7 +8,7 @@ use std::time::Duration;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
-use lockkit_core::{BootInstant, DistributedLock, Key, LockExt, Renewal, Request};
+use lockkit_core::{BootInstant, Deadline, DistributedLock, Key, LockExt, Renewal, Request};
 use lockkit_etcd::EtcdLock;
 use tokio::time::timeout;
 
@@ -53,7 +53,9 @@ async fn a_lease_expires_after_its_deadline_and_is_not_extended_without_renewals
     let proxy = GrpcProxy::start(&server);
     let lock = proxied_client(&proxy, "").await;
     let mut holder = hold(&lock, 1, TTL).await.remove(0);
-    let Ok(Renewal::Extended(lease)) = holder.renew(LIMIT).await else { panic!("not renewed") };
+    let Ok(Renewal::Extended(lease)) = holder.renew(Deadline::after(LIMIT)).await else {
+        panic!("not renewed")
+    };
     let keep_alives = server.messages("LeaseKeepAlive").unwrap();
     eventually(Strict(LIMIT), "the lease expires", || server.keys(PREFIX).unwrap().is_empty())
         .await;
@@ -110,9 +112,9 @@ async fn reads_see_writes_that_bypass_the_proxy() {
         assert!(lock.list("", None).await.unwrap().keys.is_empty());
     }
     let mut holder = hold(&lock, 1, LIMIT * 3).await.remove(0);
-    assert!(matches!(holder.renew(LIMIT).await, Ok(Renewal::Extended(_))));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await, Ok(Renewal::Extended(_))));
     assert!(server.delete(server.keys(PREFIX).unwrap().remove(0).key).unwrap());
-    assert!(matches!(holder.renew(LIMIT).await, Ok(Renewal::Gone)));
+    assert!(matches!(holder.renew(Deadline::after(LIMIT)).await, Ok(Renewal::Gone)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,13 +122,13 @@ async fn diagnostics_identify_the_proxy() {
     let server = Etcd::start().unwrap();
     let proxy = GrpcProxy::start(&server);
     let lock = proxied_client(&proxy, "").await;
-    assert!(lock.members().await.unwrap().is_empty(), "the proxy is not a member");
+    assert!(lock.administer().members().await.unwrap().is_empty(), "the proxy is not a member");
     for (lock, expected) in [
         (lock, (1, 0)),
         (client(&[proxy.address], "ttl=3s&op_timeout=1s"), (1, 1)),
         (client(&[server.address()], "ttl=3s&op_timeout=1s"), (0, 0)),
     ] {
-        let status = lock.servers().await.unwrap().remove(0);
+        let status = lock.administer().servers().await.unwrap().remove(0);
         let about_proxy = status.findings.iter().filter(|each| each.topic == "proxy");
         let (warnings, details): (Vec<_>, Vec<_>) = about_proxy.partition(|each| each.is_warning());
         assert_eq!((details.len(), warnings.len()), expected, "{status:?}");
@@ -147,7 +149,7 @@ mod current_servers {
         let mut holder = hold(&lock, 1, LIMIT * 3).await.remove(0);
         // A lookup reports whole seconds, so a recent grant would pass for a keep-alive.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let result = holder.renew(Duration::from_secs(10)).await;
+        let result = holder.renew(Deadline::after(Duration::from_secs(10))).await;
         assert_eq!(server.metric("etcd_debugging_lease_renewed_total", &[]).unwrap(), 0);
         let error = result.unwrap_err();
         assert!(error.to_string().contains("gRPC proxy"), "{error}");

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 
 use conformance_tests::servers::Cluster;
-use lockkit_core::Released;
 use lockkit_core::testing::batch_every_request;
+use lockkit_core::{Deadline, Released};
 
 use super::*;
 
@@ -16,9 +16,9 @@ const MIN_HOLD: Duration = Duration::from_secs(3_600);
 const SHORT: Duration = Duration::from_millis(300);
 
 async fn assert_unconfirmed(holder: &mut Box<dyn Contender>) {
-    let renewed = holder.renew(SHORT).await;
+    let renewed = holder.renew(Deadline::after(SHORT)).await;
     assert!(renewed.as_ref().is_err_and(is_unavailable), "an unconfirmed renewal: {renewed:?}");
-    let kept = holder.linger(MIN_HOLD, SHORT).await;
+    let kept = holder.linger(MIN_HOLD, Deadline::after(SHORT)).await;
     assert!(kept.as_ref().is_err_and(is_unavailable), "an unconfirmed `min_hold`: {kept:?}");
 }
 
@@ -39,7 +39,10 @@ async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_f
     let mut batch = hold_batch(&client(&primary, PARAMS)).await;
     let _owned = must_acquire(&lock, long_lived("owned").owner("me")).await;
     let mut kept = unrenewed_holder(&lock, "kept", Mode::Exclusive).await;
-    assert_eq!(kept.linger(MIN_HOLD, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
+    assert_eq!(
+        kept.linger(MIN_HOLD, Deadline::after(TEST_TIMEOUT)).await.unwrap(),
+        Some(Released::Freed)
+    );
     let on_replica = run_command(&replica, &["TTL", "lockkit:kept"]).number();
     assert!(on_replica > Some(60), "an unconfirmed `min_hold`: {on_replica:?}");
 
@@ -75,7 +78,7 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
     let migration = cluster.begin_move(slot, target).unwrap();
     migration.move_keys().unwrap();
     // Until the migration ends, the old node responds with `ASK`.
-    assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
+    assert!(matches!(holder.renew(Deadline::after(TEST_TIMEOUT)).await, Ok(Renewal::Extended(_))));
     let replica = cluster.nodes()[target + 3].process();
     replica.pause().unwrap();
     assert_unconfirmed(&mut holder).await;
@@ -83,11 +86,17 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
     migration.finish().unwrap();
     // The unconfirmed `min_hold` may have taken effect. A renewal would then write nothing, and the
     // replica could already have everything that it needs.
-    assert_eq!(holder.linger(TTL / 2, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
+    assert_eq!(
+        holder.linger(TTL / 2, Deadline::after(TEST_TIMEOUT)).await.unwrap(),
+        Some(Released::Freed)
+    );
     replica.pause().unwrap();
     assert_unconfirmed(&mut holder).await;
     replica.resume().unwrap();
-    assert_eq!(holder.linger(MIN_HOLD, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
+    assert_eq!(
+        holder.linger(MIN_HOLD, Deadline::after(TEST_TIMEOUT)).await.unwrap(),
+        Some(Released::Freed)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +108,7 @@ async fn a_renewal_on_a_borrowed_connection_needs_the_replicas() {
     let mut holder = unrenewed_holder(&lock, "k", Mode::Exclusive).await;
     let mut batch = hold_batch(&client(&primary, PARAMS)).await;
     run_command(&primary, &["CONFIG", "SET", "maxclients", "1"]);
-    assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
+    assert!(matches!(holder.renew(Deadline::after(TEST_TIMEOUT)).await, Ok(Renewal::Extended(_))));
     assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     // A renewal within the same millisecond would write nothing.

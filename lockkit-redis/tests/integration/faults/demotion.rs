@@ -1,6 +1,7 @@
 //! A primary that has lost its authority but still accepts writes.
 
 use conformance_tests::servers::{Rule, Sentinels};
+use lockkit_core::Deadline;
 use lockkit_core::testing::batch_every_request;
 
 use super::*;
@@ -13,7 +14,7 @@ async fn holder(lock: &RedisLock, key: &str, mode: Mode) -> Box<dyn Contender> {
 }
 
 async fn renews(holder: &mut Box<dyn Contender>) -> bool {
-    matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_)))
+    matches!(holder.renew(Deadline::after(TEST_TIMEOUT)).await, Ok(Renewal::Extended(_)))
 }
 
 /// Turns `servers` into replicas that keep their data, and checks that clients of `url` stop using
@@ -46,7 +47,7 @@ async fn check_demotion(url: &str, servers: &[&Redis], read_only: &str) -> Redis
     assert!(tries.iter().all(Result::is_err), "a demoted primary granted a batch: {tries:?}");
     for holder in &mut holders {
         assert!(!renews(holder).await, "a demoted primary renewed the claim");
-        let kept = holder.linger(ms(90_000), TEST_TIMEOUT).await;
+        let kept = holder.linger(ms(90_000), Deadline::after(TEST_TIMEOUT)).await;
         assert!(kept.is_err(), "a demoted primary kept the claim for `min_hold`: {kept:?}");
     }
     for request in [long_lived("new-x"), long_lived("new-s").shared()] {
@@ -133,12 +134,13 @@ async fn renewals_fail_once_the_awaited_replica_is_promoted() {
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     tokio::time::sleep(ms(5)).await;
     run_command(&primary, &["DEL", "lockkit:batch-0"]);
-    let renewals = join_all(batch.iter_mut().map(|holder| holder.renew(TEST_TIMEOUT))).await;
+    let renewals =
+        join_all(batch.iter_mut().map(|holder| holder.renew(Deadline::after(TEST_TIMEOUT)))).await;
     let are_unconfirmed = renewals[1..].iter().all(Result::is_err);
     assert!(are_unconfirmed, "the old primary renewed the claims of a batch: {renewals:?}");
     let is_gone = matches!(renewals[0], Ok(Renewal::Gone));
     assert!(is_gone, "the unconfirmed renewals hid a lost claim: {renewals:?}");
-    holder.renew(ms(1_200)).await.expect_err("the old primary renewed the claim");
+    holder.renew(Deadline::after(ms(1_200))).await.expect_err("the old primary renewed the claim");
 }
 
 #[tokio::test]

@@ -29,8 +29,8 @@ use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
 use conformance_tests::{is_on_time, stall_time};
 use futures_util::future::join_all;
 use lockkit_core::{
-    Attempt, Claim, Contender, DistributedLock, Error, EventKind, Events, Guard, Key, LockExt,
-    Mode, Renewal, Request, Stage,
+    Attempt, Claim, Contender, Deadline, DistributedLock, Error, EventKind, Events, Guard, Key,
+    LockExt, Mode, Renewal, Request, Stage,
 };
 use lockkit_redis::RedisLock;
 use tokio::task::JoinHandle;
@@ -79,7 +79,7 @@ async fn warm_up(lock: &RedisLock) {
 /// Acquires a claim that only the test renews.
 async fn unrenewed_holder(lock: &RedisLock, key: &str, mode: Mode) -> Box<dyn Contender> {
     let mut holder = lock.contend(Claim::new(Key::new(key).unwrap(), mode, ms(60_000)));
-    let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+    let attempt = holder.attempt(Stage::Try, Deadline::after(TEST_TIMEOUT)).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
     holder
 }
@@ -95,7 +95,8 @@ async fn hold_batch(lock: &RedisLock) -> Vec<Box<dyn Contender>> {
 
 /// Renews the claims concurrently, and returns how many were extended.
 async fn count_renewed(holders: &mut [Box<dyn Contender>], timeout: Duration) -> usize {
-    let renewals = join_all(holders.iter_mut().map(|holder| holder.renew(timeout))).await;
+    let renewals =
+        join_all(holders.iter_mut().map(|holder| holder.renew(Deadline::after(timeout)))).await;
     renewals.iter().filter(|renewal| matches!(renewal, Ok(Renewal::Extended(_)))).count()
 }
 

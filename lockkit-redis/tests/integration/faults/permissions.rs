@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
-use lockkit_core::{JobOutcome, Key, Which};
+use lockkit_core::{JobOutcome, Key, LockExt, Which};
 
 use super::*;
 use crate::helpers::run_daily_job;
@@ -95,9 +95,9 @@ async fn the_documented_permissions_suffice_for_jobs_and_resumes() {
     }
     wait_until_empty(&server).await;
     let lock = connect("");
-    assert!(matches!(lock.list_watermarks("").await, Err(Error::Permission(_))));
+    assert!(matches!(lock.administer().list_watermarks("").await, Err(Error::Permission(_))));
     run_command(&server, &["ACL", "SETUSER", "app", "+scan"]);
-    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap(), []);
 }
 
 /// A missing permission must not stay hidden until the first release.

@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cluster, Nodes, Rule, Sentinels, Stale};
-use lockkit_core::{Claim, Key, Mode, Stage, Which};
+use lockkit_core::{Claim, Deadline, Key, Mode, Stage, Which};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
@@ -107,11 +107,11 @@ async fn paused_writes_are_not_mistaken_for_a_stale_connection() {
     let lock = client(&server, "");
     let claim = Claim::new(Key::new("key").unwrap(), Mode::Exclusive, ms(60_000));
     let mut holder = lock.contend(claim);
-    holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
-    holder.renew(TEST_TIMEOUT).await.unwrap();
+    holder.attempt(Stage::Try, Deadline::after(TEST_TIMEOUT)).await.unwrap();
+    holder.renew(Deadline::after(TEST_TIMEOUT)).await.unwrap();
     sleep(IDLE).await;
     run_command(&server, &["CLIENT", "PAUSE", "60000", "WRITE"]);
-    let error = holder.renew(ms(1_000)).await.unwrap_err();
+    let error = holder.renew(Deadline::after(ms(1_000))).await.unwrap_err();
     assert!(error.to_string().contains("timed out"), "{error}");
 }
 

@@ -155,7 +155,7 @@ async fn a_user_who_may_not_read_the_identity_has_no_period() {
     let users = Redis::builder().user("app on >secret ~lockkit:* &lockkit:* +@all -@dangerous");
     let server = users.start_new().unwrap();
     let status = async |lock: &RedisLock| {
-        let findings = lock.servers().await.unwrap().remove(0).findings;
+        let findings = lock.administer().servers().await.unwrap().remove(0).findings;
         let finding = findings.into_iter().find(|each| each.check == Check::GracePeriod).unwrap();
         (finding.status, finding.cause.contains("unknown"))
     };

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use conformance_tests::is_on_time;
 use conformance_tests::servers::Redis;
 use lockkit_core::{
-    Attempt, Claim, DistributedLock, Key, LockExt, Mode, Released, Renewal, Stage, Token, Which,
+    Attempt, Claim, Deadline, DistributedLock, Key, LockExt, Mode, Released, Renewal, Stage, Token,
+    Which,
 };
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -125,11 +126,11 @@ async fn a_late_release_never_frees_the_other_librarys_lock() {
     // claim on the caller's request.
     let claim = Claim::new(Key::new(NAME).unwrap(), Mode::Exclusive, Duration::from_millis(200));
     let mut late = lock.contend(claim);
-    let granted = late.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+    let granted = late.attempt(Stage::Try, Deadline::after(TEST_TIMEOUT)).await.unwrap();
     assert!(matches!(granted, Attempt::Granted { .. }), "{granted:?}");
     assert_eq!(peer.call("acquire 30 10").await, "granted", "after the lockkit claim expired");
-    assert!(matches!(late.renew(TEST_TIMEOUT).await.unwrap(), Renewal::Gone));
-    assert_eq!(late.release(TEST_TIMEOUT).await.unwrap(), Released::NotFound);
+    assert!(matches!(late.renew(Deadline::after(TEST_TIMEOUT)).await.unwrap(), Renewal::Gone));
+    assert_eq!(late.release(Deadline::after(TEST_TIMEOUT)).await.unwrap(), Released::NotFound);
     assert_eq!(peer.call("owned").await, "owned", "a late release deleted the redis-py lock");
     assert_eq!(peer.call("release").await, "released");
 

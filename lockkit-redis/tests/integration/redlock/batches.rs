@@ -1,7 +1,7 @@
 //! Concurrent renewals share a script call, and each claim still needs its own majority.
 
 use conformance_tests::eventually;
-use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Stage};
+use lockkit_core::{Attempt, Claim, Contender, Deadline, Key, Mode, Stage};
 
 use super::*;
 use crate::batches::{remaining_ttl, renew_all, script_calls};
@@ -13,7 +13,7 @@ async fn hold(nodes: &Nodes, count: usize) -> (RedisLock, Vec<Box<dyn Contender>
     for n in 0..count {
         let key = Key::new(n.to_string()).unwrap();
         let mut holder = client.contend(Claim::new(key, Mode::Exclusive, LONG_TTL * 10));
-        let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+        let attempt = holder.attempt(Stage::Try, Deadline::after(TEST_TIMEOUT)).await.unwrap();
         assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
         holders.push(holder);
     }

@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Rule, Toward};
-use lockkit_core::{Claim, Error, Key, Mode, Resumption, Token};
+use lockkit_core::{Claim, Deadline, Error, Key, Mode, Resumption, Token};
 
 use super::*;
 use crate::helpers::digest;
@@ -69,20 +69,22 @@ async fn an_undecided_resume_keeps_its_votes_for_the_retry() {
     let mut contender =
         worker.contend(Claim::new(Key::new("k").unwrap(), Mode::Exclusive, LONG_TTL));
     let undecided = worker.core().run(async move {
-        assert!(contender.resume(&[token], PROMPTLY).await.unwrap_err().is_retryable());
+        assert!(
+            contender.resume(&[token], Deadline::after(PROMPTLY)).await.unwrap_err().is_retryable()
+        );
         Ok(contender)
     });
     let mut contender = undecided.await.unwrap();
     proxies[1].clear_rules();
     let run = worker.core().run(async move {
         loop {
-            match contender.resume(&[token], PROMPTLY).await {
+            match contender.resume(&[token], Deadline::after(PROMPTLY)).await {
                 Ok(resumption) => break assert!(matches!(resumption, Resumption::Resumed { .. })),
                 Err(error) => assert!(error.is_retryable(), "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        contender.release(TEST_TIMEOUT).await
+        contender.release(Deadline::after(TEST_TIMEOUT)).await
     });
     within(TEST_TIMEOUT, "the resume", run).await.unwrap();
     wait_until_empty(nodes).await;

@@ -1,7 +1,7 @@
 //! Basic operations: release, renewal, shared locks, `min_hold`, inspection and forced release.
 
 use conformance_tests::eventually;
-use lockkit_core::{Claim, Error, Key, Mode, Renewal, Which};
+use lockkit_core::{Claim, Deadline, Error, Key, Mode, Renewal, Which};
 
 use super::*;
 
@@ -43,14 +43,14 @@ async fn renewal_does_not_recreate_an_expired_claim() {
     let mut contender = client.contend(Claim::new(key, Mode::Exclusive, ttl));
     let core = client.core().clone();
     let attempt = core.run(async move {
-        let result = contender.attempt(lockkit_core::Stage::Try, PROMPTLY).await?;
+        let result = contender.attempt(lockkit_core::Stage::Try, Deadline::after(PROMPTLY)).await?;
         assert!(matches!(result, lockkit_core::Attempt::Granted { .. }));
         Ok(contender)
     });
     let mut contender = attempt.await.unwrap();
     eventually(TEST_TIMEOUT, "the claim expires", || count_with_key(nodes.iter(), "k") == 0).await;
     other.acquire("k").await.unwrap().release().await.unwrap();
-    let renewed = core.run(async move { contender.renew(PROMPTLY).await });
+    let renewed = core.run(async move { contender.renew(Deadline::after(PROMPTLY)).await });
     assert!(matches!(renewed.await.unwrap(), Renewal::Gone));
     wait_until_empty(&nodes).await;
 }

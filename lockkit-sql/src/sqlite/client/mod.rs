@@ -25,6 +25,7 @@ use self::file::FileId;
 use self::retry::{Accept, retry};
 use crate::common::snapshot::KeySnapshot;
 use crate::common::version::VersionRow;
+use crate::sqlite::baseline::BaselineWrites;
 use crate::sqlite::error::{explain, is_missing_table};
 use crate::sqlite::format::table::decode_claims;
 use crate::sqlite::format::version::decode_version;
@@ -40,12 +41,14 @@ pub(crate) struct Client {
     /// Serves expiry updates, which must not queue behind acquire attempts.
     pub(crate) renewer: DedicatedConnection,
     pub(crate) reader: DedicatedConnection,
+    pub(super) baseline: BaselineWrites,
     last_sweep: AtomicI64,
 }
 
 impl Client {
     pub(crate) fn new(db: Database) -> Self {
         Self {
+            baseline: BaselineWrites::new(db.options.strategy, &db.table),
             db,
             writer: DedicatedConnection::default(),
             renewer: DedicatedConnection::default(),

@@ -8,7 +8,9 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Lease, Mode, Settings, Stage};
+use lockkit_core::{
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, Lease, Mode, Settings, Stage,
+};
 use lockkit_sql::SqliteLock;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions, SqliteConnection};
@@ -83,7 +85,7 @@ pub fn contend(lock: &SqliteLock, key: &str, mode: Mode, ttl_ms: u64) -> Box<dyn
 
 /// Makes one attempt. Returns the fencing token and the lease, or `None` if the key is busy.
 pub async fn try_once(contender: &mut Box<dyn Contender>) -> Option<(u64, Lease)> {
-    match contender.attempt(Stage::Try, OP_TIMEOUT).await.unwrap() {
+    match contender.attempt(Stage::Try, Deadline::after(OP_TIMEOUT)).await.unwrap() {
         Attempt::Granted { fence, lease } => Some((fence.unwrap(), lease)),
         Attempt::Busy { .. } => None,
     }

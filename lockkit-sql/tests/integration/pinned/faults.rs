@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{Data, Postgres, Toward};
-use lockkit_core::{DistributedLock, Error, LockExt, Mode, Stage};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Mode, Stage};
 use sqlx::{Connection, PgConnection};
 
 use super::helpers::{PINNED_STRATEGIES, TTL, WAIT_TIMEOUT, connect, request};
@@ -56,10 +56,10 @@ async fn an_attempt_cancelled_before_its_response_is_undone() {
 
             proxy.hold(Toward::Client);
             let mut contender = client.contend(claim(KEY, Mode::Exclusive, long_ttl));
-            let attempt = contender.attempt(Stage::First, WAIT_TIMEOUT);
+            let attempt = contender.attempt(Stage::First, Deadline::after(WAIT_TIMEOUT));
             assert!(tokio::time::timeout(Duration::from_millis(200), attempt).await.is_err());
             proxy.pass(Toward::Client);
-            contender.release(WAIT_TIMEOUT).await.unwrap();
+            contender.release(Deadline::after(WAIT_TIMEOUT)).await.unwrap();
             let next = rival.acquire(request().timeout(WAIT_TIMEOUT / 4)).await;
             next.expect("the cancelled attempt kept the lock").release().await.unwrap();
         }

@@ -35,7 +35,7 @@ async fn a_user_who_may_not_write_locks_waits_and_renews() {
 
         let lock = connect(&url, NO_FENCES);
         assert_eq!(lock.core().capabilities().fencing, Fencing::None);
-        let server = lock.servers().await.unwrap().remove(0);
+        let server = lock.administer().servers().await.unwrap().remove(0);
         assert!(server.warnings().all(|each| each.topic != "privileges"), "{server:?}");
         let first = grant(&lock, KEY).await;
         let rival = connect(&url, NO_FENCES);
@@ -58,7 +58,7 @@ async fn clients_with_and_without_tokens_exclude_each_other() {
         let held = grant(&without, KEY).await;
         let tables = "SELECT 1 FROM information_schema.tables WHERE table_name LIKE 'lockkit%'";
         assert!(db.sql(tables).is_empty());
-        let server = without.servers().await.unwrap().remove(0);
+        let server = without.administer().servers().await.unwrap().remove(0);
         assert!(!format!("{server:?}").contains("jobs will not work"), "{server:?}");
 
         let with = db.client("strategy=advisory");

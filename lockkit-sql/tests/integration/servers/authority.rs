@@ -255,7 +255,7 @@ async fn a_lost_request_closes_the_other_connections_to_the_old_primary() {
         client(&format!("postgres://postgres@{}/postgres?table=t&op_timeout=8s", proxy.address()));
     let name = Key::new("slow").unwrap();
     grant(&lock, KEY).await.release().await.unwrap();
-    lock.raise_watermark(&name, 1).await.unwrap();
+    lock.administer().raise_watermark(&name, 1).await.unwrap();
     // The latency makes the requests overlap, so that each opens a connection.
     proxy.delay(Toward::Client, Duration::from_millis(50));
     join_all((0..8).map(|_| lock.ping())).await;
@@ -268,7 +268,7 @@ async fn a_lost_request_closes_the_other_connections_to_the_old_primary() {
         until_a_write_stalls(&old).await;
         proxy.set_server(new.address());
     };
-    let _ = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
+    let _ = tokio::join!(lock.administer().raise_watermark(&name, 2), fail_over);
 
     let guard = grant(&lock, KEY).await;
     let holder = client(&format!("{}?table=t", new.url())).inspect(guard.key()).await.unwrap();
@@ -290,7 +290,7 @@ async fn hold_after_a_failover(
     let name = Key::new("slow").unwrap();
     proxy.set_server(old.address());
     grant(&lock, KEY).await.release().await.unwrap();
-    lock.raise_watermark(&name, 1).await.unwrap();
+    lock.administer().raise_watermark(&name, 1).await.unwrap();
     stall_watermarks(old, &format!("t{strategy}{count}"));
     if count > 1 {
         batch_every_request(lock.core());
@@ -311,7 +311,7 @@ async fn hold_after_a_failover(
         old.sql("INSERT INTO go DEFAULT VALUES").unwrap();
         guards
     };
-    let (raised, guards) = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
+    let (raised, guards) = tokio::join!(lock.administer().raise_watermark(&name, 2), fail_over);
     raised.unwrap();
     guards
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use futures_util::future::join_all;
-use lockkit_core::{Contender, DistributedLock, Key, Mode, Renewal, Result};
+use lockkit_core::{Contender, Deadline, DistributedLock, Key, Mode, Renewal, Result};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;
@@ -31,7 +31,7 @@ async fn acquire_many(lock: &SqlLock, count: usize) -> Claims {
 }
 
 async fn renew(claims: &mut [Box<dyn Contender>]) -> Vec<Result<Renewal>> {
-    join_all(claims.iter_mut().map(|claim| claim.renew(OP_TIMEOUT))).await
+    join_all(claims.iter_mut().map(|claim| claim.renew(Deadline::after(OP_TIMEOUT)))).await
 }
 
 /// Counts the statements that extended these claims, by the send times of their leases.
@@ -61,7 +61,7 @@ async fn few_statements_renew_many_claims_of_every_mode() {
             for (n, mode) in (0..4).flat_map(|n| modes.iter().map(move |mode| (n, *mode))) {
                 let key = format!("{n} {mode} é'\\\"{{key}}");
                 let mut claim = acquire(&lock, &key, mode, TTL).await;
-                claim.linger(TTL / 4, OP_TIMEOUT).await.unwrap();
+                claim.linger(TTL / 4, Deadline::after(OP_TIMEOUT)).await.unwrap();
                 keys.push(key);
                 claims.push(claim);
             }
@@ -69,7 +69,7 @@ async fn few_statements_renew_many_claims_of_every_mode() {
             assert!(count <= 2, "{url}, {strategy}: {count} statements");
             for (key, claim) in keys.iter().zip(&mut claims) {
                 assert!(expires_in(&lock, key).await > Some(TTL / 2), "{url}, {strategy}: {key}");
-                claim.release(OP_TIMEOUT).await.unwrap();
+                claim.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
             }
         }
     }
@@ -81,10 +81,10 @@ async fn a_batch_confirms_only_the_claims_that_are_held() {
         for (strategy, table) in LEASE_STRATEGIES {
             let lock = db.client(&format!("strategy={strategy}"));
             let mut claims = acquire_many(&lock, 7).await;
-            claims[0].linger(Duration::ZERO, OP_TIMEOUT).await.unwrap();
+            claims[0].linger(Duration::ZERO, Deadline::after(OP_TIMEOUT)).await.unwrap();
             db.sql(&format!("DELETE FROM {table} WHERE name = 'k1'"));
-            claims[2].release(OP_TIMEOUT).await.unwrap();
-            claims[3].release(OP_TIMEOUT).await.unwrap();
+            claims[2].release(Deadline::after(OP_TIMEOUT)).await.unwrap();
+            claims[3].release(Deadline::after(OP_TIMEOUT)).await.unwrap();
             let _successor = acquire(&lock, "k3", Mode::Exclusive, TTL / 4).await;
 
             let renewals = renew(&mut claims).await;
@@ -108,7 +108,7 @@ async fn a_batch_neither_revives_nor_shortens_another_reader() {
             claims.push(acquire(&lock, key, Mode::Shared, TTL).await);
             acquire(&lock, key, Mode::Shared, TTL * 2).await;
         }
-        claims[0].linger(Duration::ZERO, OP_TIMEOUT).await.unwrap();
+        claims[0].linger(Duration::ZERO, Deadline::after(OP_TIMEOUT)).await.unwrap();
         let renewals = renew(&mut claims).await;
         assert!(matches!(renewals[0], Ok(Renewal::Gone)), "revived: {:?}", renewals[0]);
         statements(&renewals[1..]);

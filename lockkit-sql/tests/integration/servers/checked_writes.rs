@@ -11,7 +11,7 @@ use conformance_tests::servers::MariaDb;
 use futures_util::future::join_all;
 use lockkit_core::support::Mutex;
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{Attempt, DistributedLock, LockExt, Mode, Stage};
+use lockkit_core::{Attempt, Deadline, DistributedLock, LockExt, Mode, Stage};
 use lockkit_sql::SqlLock;
 use sqlx::{Connection as _, Executor as _, MySqlConnection, Row as _};
 
@@ -35,7 +35,7 @@ async fn granted_after_a_demotion(lock: &SqlLock, admin: &mut MySqlConnection) -
         while !is_demoted.load(Ordering::Relaxed) {
             let key = fastrand::u64(..).to_string();
             let mut contender = lock.contend(claim(&key, Mode::Exclusive, TTL));
-            match contender.attempt(Stage::First, SHORT_TIMEOUT).await {
+            match contender.attempt(Stage::First, Deadline::after(SHORT_TIMEOUT)).await {
                 Ok(Attempt::Granted { .. }) => granted.lock().push(key),
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{Attempt, DistributedLock, Key, Mode, Renewal, Resumption, Stage};
+use lockkit_core::{Attempt, Deadline, DistributedLock, LockExt, Mode, Renewal, Resumption, Stage};
 use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection};
 
 use crate::common::server::*;
@@ -38,23 +38,28 @@ pub(super) async fn writes(url: &str, strategies: &[&str]) -> Vec<Write> {
             try_once(&mut holder).await.unwrap();
             let mut other = lock.contend(claim(&name, Mode::Exclusive, TTL));
             match kind {
-                "acquire" => drop(holder.release(TIMEOUT).await.unwrap()),
-                "record" => lock.raise_watermark(&Key::new(&name).unwrap(), 1).await.unwrap(),
+                "acquire" => drop(holder.release(Deadline::after(TIMEOUT)).await.unwrap()),
+                "record" => {
+                    lock.administer().raise_watermark(&name, 1).await.unwrap();
+                }
                 _ => {}
             }
             let write = async move {
                 match kind {
                     "acquire" => {
                         matches!(
-                            other.attempt(Stage::Try, TIMEOUT).await,
+                            other.attempt(Stage::Try, Deadline::after(TIMEOUT)).await,
                             Ok(Attempt::Granted { .. })
                         )
                     }
-                    "renew" => matches!(holder.renew(TIMEOUT).await, Ok(Renewal::Extended(_))),
-                    "record" => lock.raise_watermark(&key, 2).await.is_ok(),
-                    "min_hold" => holder.linger(TTL * 2, TIMEOUT).await.is_ok(),
+                    "renew" => matches!(
+                        holder.renew(Deadline::after(TIMEOUT)).await,
+                        Ok(Renewal::Extended(_))
+                    ),
+                    "record" => lock.administer().raise_watermark(&key, 2).await.is_ok(),
+                    "min_hold" => holder.linger(TTL * 2, Deadline::after(TIMEOUT)).await.is_ok(),
                     _ => matches!(
-                        other.resume(&[token], TIMEOUT).await,
+                        other.resume(&[token], Deadline::after(TIMEOUT)).await,
                         Ok(Resumption::Resumed { .. })
                     ),
                 }
@@ -77,15 +82,18 @@ async fn concurrent_acquires(url: &str) -> Write {
     };
     // This opens the connections.
     let mut earlier = claims();
-    join_all(earlier.iter_mut().map(|claim| claim.attempt(Stage::First, TIMEOUT))).await;
+    join_all(earlier.iter_mut().map(|claim| claim.attempt(Stage::First, Deadline::after(TIMEOUT))))
+        .await;
     for claim in &mut earlier {
-        claim.release(TIMEOUT).await.unwrap();
+        claim.release(Deadline::after(TIMEOUT)).await.unwrap();
     }
     batch_every_request(lock.core());
     let mut claims = claims();
     let write = async move {
-        let mut attempts: FuturesUnordered<_> =
-            claims.iter_mut().map(|claim| claim.attempt(Stage::First, TIMEOUT)).collect();
+        let mut attempts: FuturesUnordered<_> = claims
+            .iter_mut()
+            .map(|claim| claim.attempt(Stage::First, Deadline::after(TIMEOUT)))
+            .collect();
         while let Some(attempt) = attempts.next().await {
             if matches!(attempt, Ok(Attempt::Granted { .. })) {
                 return true;
@@ -108,7 +116,7 @@ async fn concurrent_renewals(url: &str, strategy: &str) -> Write {
     }
     let write = async move {
         let mut renewals: FuturesUnordered<_> =
-            holders.iter_mut().map(|holder| holder.renew(TIMEOUT)).collect();
+            holders.iter_mut().map(|holder| holder.renew(Deadline::after(TIMEOUT))).collect();
         // One success counts, even if the others time out.
         while let Some(renewal) = renewals.next().await {
             if matches!(renewal, Ok(Renewal::Extended(_))) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use conformance_tests::servers::{MariaDb, Postgres};
 use futures_util::future::join_all;
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{Contender, DistributedLock, Mode, Stage};
+use lockkit_core::{Contender, Deadline, DistributedLock, Mode, Stage};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;
@@ -38,7 +38,7 @@ impl Write {
         }
 
         for claim in &mut claims {
-            claim.release(OP_TIMEOUT).await.unwrap();
+            claim.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
         }
         (0..count).map(contend).collect()
     }
@@ -46,9 +46,11 @@ impl Write {
     /// Even "busy" or "gone" counts as a result, because only the new primary can know that.
     async fn has_result(self, claim: &mut Box<dyn Contender>) -> bool {
         match self {
-            Self::Acquire => claim.attempt(Stage::First, SHORT_TIMEOUT).await.is_ok(),
-            Self::Renew => claim.renew(SHORT_TIMEOUT).await.is_ok(),
-            Self::Release => claim.release(SHORT_TIMEOUT).await.is_ok(),
+            Self::Acquire => {
+                claim.attempt(Stage::First, Deadline::after(SHORT_TIMEOUT)).await.is_ok()
+            }
+            Self::Renew => claim.renew(Deadline::after(SHORT_TIMEOUT)).await.is_ok(),
+            Self::Release => claim.release(Deadline::after(SHORT_TIMEOUT)).await.is_ok(),
         }
     }
 }

@@ -10,7 +10,9 @@ use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use futures_util::future::{FutureExt, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{Attempt, Contender, DistributedLock, Key, LockExt, Mode, Released, Stage};
+use lockkit_core::{
+    Attempt, Contender, Deadline, DistributedLock, Key, LockExt, Mode, Released, Stage,
+};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;
@@ -43,14 +45,14 @@ fn claims(lock: &SqlLock) -> Vec<Box<dyn Contender>> {
 }
 
 async fn grant(claim: &mut Box<dyn Contender>) -> u64 {
-    match claim.attempt(Stage::First, TIMEOUT).await.unwrap() {
+    match claim.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap() {
         Attempt::Granted { fence, .. } => fence.unwrap(),
         busy => panic!("not granted: {busy:?}"),
     }
 }
 
 async fn release(claim: &mut Box<dyn Contender>) -> Released {
-    claim.release(TIMEOUT).await.unwrap()
+    claim.release(Deadline::after(TIMEOUT)).await.unwrap()
 }
 
 /// Awaits all of `requests` except one, which must then complete once `blocker` is dropped.
@@ -206,8 +208,10 @@ async fn a_batch_answers_tries_on_busy_keys_with_their_holders() {
 
         let before = lock.core().batched_requests();
         let mut tries = claims(&lock);
-        let tries =
-            join_all(tries.iter_mut().map(|claim| claim.attempt(Stage::Try, TIMEOUT))).await;
+        let tries = join_all(
+            tries.iter_mut().map(|claim| claim.attempt(Stage::Try, Deadline::after(TIMEOUT))),
+        )
+        .await;
         assert_eq!(lock.core().batched_requests() - before, 10, "some tries were sent alone");
         let mut busy = Vec::new();
         for (n, attempt) in tries.into_iter().enumerate() {
@@ -227,7 +231,8 @@ async fn one_batch_answers_all_tries_on_a_key_even_if_its_row_is_locked() {
         let tries = async || {
             let before = lock.core().batched_requests();
             let mut claims: Vec<_> = (0..10).map(|_| claims(&lock).remove(7)).collect();
-            let attempts = claims.iter_mut().map(|claim| claim.attempt(Stage::Try, TIMEOUT));
+            let attempts =
+                claims.iter_mut().map(|claim| claim.attempt(Stage::Try, Deadline::after(TIMEOUT)));
             let attempts = join_all(attempts).await.into_iter().map(Result::unwrap);
             let granted = attempts.filter(|attempt| matches!(attempt, Attempt::Granted { .. }));
             assert_eq!(lock.core().batched_requests() - before, 10, "some tries were sent alone");
@@ -275,7 +280,9 @@ async fn a_second_batch_answers_the_tries_on_a_free_key_whose_row_was_locked() {
         let before = lock.core().batched_requests();
         let batched = || lock.core().batched_requests() - before;
         let mut claims: Vec<_> = (0..10).map(|_| claims(&lock).remove(7)).collect();
-        let mut tries = join_all(claims.iter_mut().map(|claim| claim.attempt(Stage::Try, TIMEOUT)));
+        let mut tries = join_all(
+            claims.iter_mut().map(|claim| claim.attempt(Stage::Try, Deadline::after(TIMEOUT))),
+        );
         // The second batch is not sent until the tries are polled again.
         poll_fn(|context| {
             assert!(tries.poll_unpin(context).is_pending(), "the tries were sent alone");

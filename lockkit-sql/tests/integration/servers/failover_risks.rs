@@ -29,7 +29,7 @@ async fn assert_warns(url: &str, cause: &str) {
     let lock = open(url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains(cause), "no warning about {cause}: {warnings}");
-    let found = lock.servers().await.unwrap().remove(0);
+    let found = lock.administer().servers().await.unwrap().remove(0);
     for warning in warnings.lines() {
         assert!(
             found.warnings().any(|each| warning.starts_with(&each.text())),
@@ -114,7 +114,7 @@ async fn a_failed_check_stops_only_clients_that_require_failover_safety() {
     let lock = open(&url, "table");
     let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains("fsync") && !warnings.contains("replication"), "{warnings}");
-    let findings = lock.servers().await.unwrap().remove(0).findings;
+    let findings = lock.administer().servers().await.unwrap().remove(0).findings;
     let mut details = findings.iter().filter(|each| !each.is_warning());
     assert!(details.any(|each| each.text().contains("cannot determine")), "{findings:?}");
     assert_refused(&url, "SELECT on `pg_stat_replication`").await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use conformance_tests::eventually;
 use conformance_tests::servers::{PgBouncer, Postgres};
 use futures_util::future::join_all;
-use lockkit_core::{DistributedLock, LockExt};
+use lockkit_core::LockExt;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions as _, Row as _};
 
@@ -88,7 +88,7 @@ async fn a_session_that_avoids_scans_compiles_no_statement() {
         .unwrap();
     let lock = client(&format!("{}?op_timeout=10s", server.url()));
     let names = ["enable_seqscan", "jit"].map(|name| name.parse().unwrap());
-    assert_eq!(lock.watermarks(&names).await.unwrap(), [1, 1]);
+    assert_eq!(lock.administer().watermarks(&names).await.unwrap(), [1, 1]);
 }
 
 fn connections(db: &Db, user: &str) -> usize {

@@ -283,7 +283,7 @@ async fn the_documented_grants_suffice_and_fewer_mean_no_period() {
             let lock = client(&format!("{url}?{LONG}&migrate=false"));
             assert_eq!(grace_error(&lock).await.is_some(), expected == Status::Passed, "{url}");
 
-            let findings = lock.servers().await.unwrap().remove(0).findings;
+            let findings = lock.administer().servers().await.unwrap().remove(0).findings;
             let finding = findings.iter().find(|each| each.check == Check::GracePeriod).unwrap();
             assert_eq!(finding.status, expected, "{url}: {finding}");
             assert_eq!(finding.cause.contains("unknown"), expected != Status::Passed, "{finding}");

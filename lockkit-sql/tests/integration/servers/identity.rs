@@ -23,7 +23,7 @@ fn failover_safe(lock: SqlLock) -> SqlLock {
 
 /// The warnings that `lockkit doctor` prints for the servers.
 async fn diagnosis(lock: &SqlLock) -> String {
-    let server = lock.servers().await.unwrap().remove(0);
+    let server = lock.administer().servers().await.unwrap().remove(0);
     format!("{:?}", Vec::from_iter(server.warnings().map(Finding::text)))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Data, PgBouncer, Postgres};
 use futures_util::future::try_join_all;
-use lockkit_core::{DistributedLock, Error, JobOutcome, Key, LockExt, Request, Result};
+use lockkit_core::{Error, JobOutcome, Key, LockExt, Request, Result};
 use lockkit_sql::{SqlLock, Strategy, mysql_schema, postgres_schema};
 
 use crate::common::server::*;
@@ -104,6 +104,6 @@ async fn the_documented_statements_let_a_restricted_user_run_jobs() {
         db.sql(&format!("{prefix}{create}; {}", statements[2]));
         assert_runs_once(&lock, KEY).await;
         assert!(lock.forget_job(&Key::new(KEY).unwrap()).await.unwrap());
-        assert!(lock.list_watermarks("").await.unwrap().is_empty());
+        assert!(lock.administer().list_watermarks("").await.unwrap().is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{DistributedLock, Key, Released, Renewal};
+use lockkit_core::{Deadline, DistributedLock, Key, Released, Renewal};
 
 use crate::common::server::*;
 use crate::common::{OP_TIMEOUT, claim, permit, try_once};
@@ -27,8 +27,11 @@ async fn many_labelled_permits_fit_in_a_row() {
         let holder = lock.inspect(&Key::new(KEY).unwrap()).await.unwrap().unwrap();
         assert_eq!((holder.holders, holder.label.as_ref()), (holders.len(), Some(&label)));
         let last = holders.last_mut().unwrap();
-        assert!(matches!(last.renew(OP_TIMEOUT).await.unwrap(), Renewal::Extended(_)));
-        assert_eq!(last.release(OP_TIMEOUT).await.unwrap(), Released::Freed);
+        assert!(matches!(
+            last.renew(Deadline::after(OP_TIMEOUT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
+        assert_eq!(last.release(Deadline::after(OP_TIMEOUT)).await.unwrap(), Released::Freed);
         assert!(try_once(&mut contend()).await.is_some());
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, MariaDb, Proxy};
-use lockkit_core::{Attempt, Contender, DistributedLock, Mode, Stage, Wake};
+use lockkit_core::{Attempt, Contender, Deadline, DistributedLock, Mode, Stage, Wake};
 use lockkit_sql::SqlLock;
 use tokio::time::timeout;
 
@@ -25,7 +25,12 @@ async fn acquire(lock: &SqlLock, key: &str, mode: Mode) -> Box<dyn Contender> {
 
 /// Makes one attempt on a busy key. Nothing polls, so only a notification ends the wait.
 async fn wait(lock: &SqlLock, key: &str, mode: Mode) -> Wake {
-    match lock.contend(claim(key, mode, TTL)).attempt(Stage::Wait, OP_TIMEOUT).await.unwrap() {
+    match lock
+        .contend(claim(key, mode, TTL))
+        .attempt(Stage::Wait, Deadline::after(OP_TIMEOUT))
+        .await
+        .unwrap()
+    {
         Attempt::Busy { wake, .. } => wake,
         granted @ Attempt::Granted { .. } => panic!("{key} should be busy: {granted:?}"),
     }
@@ -58,11 +63,11 @@ async fn a_release_wakes_only_the_waiters_of_its_key() {
             wait(&b, key, wanted).await;
             waiters.push(wait(&b, key, wanted).await);
         }
-        holders[0].release(OP_TIMEOUT).await.unwrap();
-        holders[1].renew(OP_TIMEOUT).await.unwrap();
+        holders[0].release(Deadline::after(OP_TIMEOUT)).await.unwrap();
+        holders[1].renew(Deadline::after(OP_TIMEOUT)).await.unwrap();
         assert!(is_woken(&mut waiters[0], LIMIT).await, "{strategy}, {held}: not notified");
         assert!(!is_woken(&mut waiters[1], QUIET).await, "{strategy}, {held}: woken while held");
-        holders[1].release(OP_TIMEOUT).await.unwrap();
+        holders[1].release(Deadline::after(OP_TIMEOUT)).await.unwrap();
         assert!(is_woken(&mut waiters[1], LIMIT).await, "{strategy}, {held}: not notified");
     }
 }
@@ -142,6 +147,6 @@ async fn waiters_occupy_no_slot_of_innodb_thread_concurrency() {
     eventually(LIMIT, "the long poll stops sleeping", || (0..5).all(|_| long_polls(&db) == 0))
         .await;
     assert!(!is_woken(&mut wake, QUIET).await, "woken while held");
-    holder.release(OP_TIMEOUT).await.unwrap();
+    holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
     assert!(is_woken(&mut wake, LIMIT).await, "not notified");
 }

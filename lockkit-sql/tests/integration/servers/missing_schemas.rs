@@ -1,7 +1,7 @@
 //! A missing table is read as empty, but only if its schema or database exists.
 
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
-use lockkit_core::{DistributedLock, Error, Key, Result};
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Result};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;
@@ -23,8 +23,8 @@ fn clients(url: &str, is_read_only: bool) -> impl Iterator<Item = SqlLock> {
 async fn read_all(lock: &SqlLock) -> Vec<Result<bool>> {
     let key = Key::new(KEY).unwrap();
     let mut reads = vec![
-        lock.watermark(&key).await.map(|value| value == 0),
-        lock.list_watermarks("").await.map(|names| names.is_empty()),
+        lock.administer().watermark(&key).await.map(|value| value == 0),
+        lock.administer().list_watermarks("").await.map(|names| names.is_empty()),
         lock.inspect(&key).await.map(|holder| holder.is_none()),
         lock.list("", None).await.map(|page| page.keys.is_empty()),
     ];
@@ -84,10 +84,10 @@ async fn a_lock_without_a_table_needs_no_schema() {
     let lock = server.client(&format!("strategy={NO_TABLE}&schema=app&op_timeout=20s"));
     lock.ping().await.unwrap();
     let guard = grant(&lock, KEY).await;
-    lock.list_watermarks("").await.unwrap_err();
+    lock.administer().list_watermarks("").await.unwrap_err();
 
     server.sql("CREATE SCHEMA app");
-    assert!(lock.list_watermarks("").await.unwrap().is_empty());
+    assert!(lock.administer().list_watermarks("").await.unwrap().is_empty());
     guard.release().await.unwrap();
 }
 

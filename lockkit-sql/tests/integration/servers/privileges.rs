@@ -24,7 +24,7 @@ async fn diagnosis(url: &str) -> String {
         assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
         return error.to_string();
     }
-    let server = lock.servers().await.unwrap().remove(0);
+    let server = lock.administer().servers().await.unwrap().remove(0);
     server.warnings().filter(|each| each.topic == "privileges").map(Finding::text).collect()
 }
 

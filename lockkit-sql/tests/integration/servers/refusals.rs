@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres, Toward};
 use futures_util::future::join_all;
-use lockkit_core::{Claim, DistributedLock, Error, JobOutcome, Key, LockExt, Mode, Resumption};
+use lockkit_core::{
+    Claim, Deadline, DistributedLock, Error, JobOutcome, Key, LockExt, Mode, Resumption,
+};
 use lockkit_sql::SqlLock;
 
 use super::hosts::{client_of, has_warning};
@@ -81,8 +83,14 @@ async fn two_primaries_are_refused_until_one_is_read_only() {
         }
         assert!(connect_warnings(&open("")).await.contains("[separate-stores]"));
         assert!(open("").inspect(&key).await.unwrap().is_none());
-        assert!(open("").raise_watermark(&key, 1).await.is_err(), "a refused client wrote");
-        assert!(format!("{:?}", open("").servers().await.unwrap()).contains("accept writes"));
+        assert!(
+            open("").administer().raise_watermark(&key, 1).await.is_err(),
+            "a refused client wrote"
+        );
+        assert!(
+            format!("{:?}", open("").administer().servers().await.unwrap())
+                .contains("accept writes")
+        );
         assert_eq!(
             [relations(&first), relations(&second)].concat(),
             [""; 0],
@@ -147,7 +155,7 @@ async fn a_refused_client_resumes_a_claim_and_repeats_its_check_once_per_second(
 
     let guard = grant(&first.client(PARAMS), KEY).await;
     let claim = Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, DAY);
-    let resumed = lock.contend(claim).resume(&[guard.token()], WAIT_TIMEOUT).await;
+    let resumed = lock.contend(claim).resume(&[guard.token()], Deadline::after(WAIT_TIMEOUT)).await;
     assert!(matches!(resumed, Ok(Resumption::Resumed { .. })), "{resumed:?}");
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Action, Postgres, Rule, Toward};
 use futures_util::future::join_all;
-use lockkit_core::{Contender, DistributedLock, Mode, Released, Renewal, Stage};
+use lockkit_core::{Contender, Deadline, DistributedLock, Mode, Released, Renewal, Stage};
 use lockkit_sql::SqlLock;
 use tokio::task::JoinSet;
 
@@ -64,7 +64,7 @@ async fn acquire(lock: &SqlLock, key: &str) -> Box<dyn Contender> {
 async fn assert_renews(holder: &mut Box<dyn Contender>, case: &str) {
     let start = Instant::now();
     loop {
-        match holder.renew(OP_TIMEOUT).await {
+        match holder.renew(Deadline::after(OP_TIMEOUT)).await {
             Ok(Renewal::Extended(_)) => return,
             Ok(_) => panic!("{case}: the lock is gone"),
             Err(error) => assert!(start.elapsed() < OP_TIMEOUT, "{case}: cannot renew: {error}"),
@@ -91,7 +91,7 @@ async fn the_connection_that_acquired_a_lock_can_renew_it() {
                     None => acquire(&lock, KEY).await,
                 };
                 assert_renews(&mut holder, &format!("{strategy}, {refusal:?}")).await;
-                holder.release(OP_TIMEOUT).await.unwrap();
+                holder.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
             }
         }
     }
@@ -108,7 +108,10 @@ async fn the_loss_of_one_lock_does_not_cost_another_its_connection() {
             user.refuse(Refusal::Login);
             db.sql(&format!("DELETE FROM {} WHERE name = 'deleted'", user.name));
             for _ in 0..2 {
-                assert!(matches!(deleted.renew(OP_TIMEOUT).await, Ok(Renewal::Gone)), "{strategy}");
+                assert!(
+                    matches!(deleted.renew(Deadline::after(OP_TIMEOUT)).await, Ok(Renewal::Gone)),
+                    "{strategy}"
+                );
             }
             assert_renews(&mut kept, strategy).await;
         }
@@ -128,7 +131,8 @@ async fn a_connection_whose_response_was_late_is_used_again() {
             proxy.hold(Toward::Client);
             // Enough to time out on every open connection.
             for _ in 0..4 {
-                let renewal = tokio::time::timeout(SHORT, holder.renew(SHORT)).await;
+                let renewal =
+                    tokio::time::timeout(SHORT, holder.renew(Deadline::after(SHORT))).await;
                 assert!(!matches!(renewal, Ok(Ok(_))), "{strategy}: {renewal:?}");
             }
             proxy.pass(Toward::Client);
@@ -161,7 +165,9 @@ async fn a_renewal_without_a_connection_overtakes_queued_requests() {
                 for n in 0..100 {
                     let name = format!("queued {n}, {key}");
                     let mut contender = lock.contend(claim(&name, Mode::Exclusive, TTL));
-                    queued.spawn(async move { contender.attempt(Stage::Try, TTL).await.is_ok() });
+                    queued.spawn(async move {
+                        contender.attempt(Stage::Try, Deadline::after(TTL)).await.is_ok()
+                    });
                 }
                 slow.wait(2, TEST_TIMEOUT).unwrap();
                 let renewed =
@@ -188,7 +194,11 @@ async fn a_client_that_is_refused_backs_off_and_uses_the_connections_that_it_has
             let before = proxy.total();
             let cycles = async |task| {
                 for _ in 0..30 {
-                    acquire(&lock, &format!("{task}")).await.release(OP_TIMEOUT).await.unwrap();
+                    acquire(&lock, &format!("{task}"))
+                        .await
+                        .release(Deadline::after(OP_TIMEOUT))
+                        .await
+                        .unwrap();
                 }
             };
             join_all((0..16).map(cycles)).await;
@@ -209,7 +219,7 @@ async fn concurrent_holders_share_a_connection_if_no_other_opens() {
             let lock = client(&format!("{url}?strategy=version&pool=1&op_timeout=60s"));
             let mut first = acquire(&lock, &format!("first {refuses}")).await;
             let mut second = acquire(&lock, &format!("second {refuses}")).await;
-            assert!(matches!(first.renew(TTL).await, Ok(Renewal::Extended(_))));
+            assert!(matches!(first.renew(Deadline::after(TTL)).await, Ok(Renewal::Extended(_))));
             if refuses {
                 proxy.refuse();
             } else {
@@ -220,10 +230,17 @@ async fn concurrent_holders_share_a_connection_if_no_other_opens() {
             // This occupies the only connection for other requests.
             let blocked = proxy.rule(Rule::requests("blocked").act(Action::Delay(TTL)));
             let mut other = lock.contend(claim("blocked", Mode::Exclusive, TTL));
-            let other = tokio::spawn(async move { other.attempt(Stage::Try, TTL).await.is_ok() });
+            let other = tokio::spawn(async move {
+                other.attempt(Stage::Try, Deadline::after(TTL)).await.is_ok()
+            });
             blocked.wait(1, TEST_TIMEOUT).unwrap();
 
-            let both = async { tokio::try_join!(first.linger(TTL, TTL), second.linger(TTL, TTL)) };
+            let both = async {
+                tokio::try_join!(
+                    first.linger(TTL, Deadline::after(TTL)),
+                    second.linger(TTL, Deadline::after(TTL))
+                )
+            };
             let both =
                 tokio::time::timeout(TEST_TIMEOUT, both).await.expect("ignored a connection");
             assert!(matches!(both, Ok((Some(Released::Freed), Some(Released::Freed)))), "{both:?}");
@@ -249,7 +266,7 @@ async fn a_full_disk_is_named_and_does_not_stop_renewals() {
         ));
         let mut holder = acquire(&lock, KEY).await;
         let mut new = lock.contend(claim("new", Mode::Exclusive, TTL));
-        let error = new.attempt(Stage::Try, OP_TIMEOUT).await.expect_err(strategy);
+        let error = new.attempt(Stage::Try, Deadline::after(OP_TIMEOUT)).await.expect_err(strategy);
         assert!(error.to_string().contains("disk space"), "{strategy}: {error}");
         user.refuse(Refusal::Login);
         assert_renews(&mut holder, strategy).await;

@@ -105,7 +105,10 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
         let lock = open(strategy);
         let guard = grant(&lock, KEY).await;
         guard.extend().await.unwrap();
-        let warnings = format!("{:?}", Vec::from_iter(lock.servers().await.unwrap()[0].warnings()));
+        let warnings = format!(
+            "{:?}",
+            Vec::from_iter(lock.administer().servers().await.unwrap()[0].warnings())
+        );
         assert!(!warnings.contains("accept writes"), "the nodes are one store: {warnings}");
         holders.push((strategy, guard));
     }
@@ -114,7 +117,7 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
         nodes[2]
             .sql(&format!("SET GLOBAL wsrep_provider_options = 'pc.ignore_sb={is_ignored}'"))
             .unwrap();
-        let servers = open("table").servers().await.unwrap();
+        let servers = open("table").administer().servers().await.unwrap();
         let found = servers
             .iter()
             .map(|server| server.warnings().any(|each| each.text().contains("pc.ignore_sb")));

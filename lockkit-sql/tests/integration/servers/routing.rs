@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::{DistributedLock, LockExt, Mode, Renewal};
+use lockkit_core::{Deadline, DistributedLock, LockExt, Mode, Renewal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -83,9 +83,12 @@ async fn another_session_cannot_renew_a_lock() {
             let lock = client(&format!("{url}&strategy={strategy}"));
             let mut holder = lock.contend(claim(KEY, Mode::Exclusive, Duration::from_secs(600)));
             try_once(&mut holder).await.unwrap();
-            assert!(matches!(holder.renew(OP_TIMEOUT).await, Ok(Renewal::Extended(_))), "{url}");
+            assert!(
+                matches!(holder.renew(Deadline::after(OP_TIMEOUT)).await, Ok(Renewal::Extended(_))),
+                "{url}"
+            );
             splits.store(true, Ordering::SeqCst);
-            let renewal = holder.renew(OP_TIMEOUT).await;
+            let renewal = holder.renew(Deadline::after(OP_TIMEOUT)).await;
             assert!(matches!(renewal, Ok(Renewal::Gone)), "renewed by another session: {url}");
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use conformance_tests::eventually;
 use conformance_tests::servers::{PgBouncer, Postgres};
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Error, Key, LockExt, Settings};
+use lockkit_core::{Baseline, DistributedLock, Error, Key, LockExt, Settings};
 use lockkit_sql::{SqlLock, SqlOptions};
 
 use crate::common::server::*;
@@ -35,8 +35,8 @@ async fn an_explicit_schema_and_a_search_path_share_locks() {
             last = guard.fence();
             guard.release().await.unwrap();
         }
-        explicit.bare(Key::new("baseline").unwrap()).await.unwrap();
-        explicit.servers().await.unwrap();
+        Baseline::of(&explicit, &Key::new("baseline").unwrap()).await.unwrap();
+        explicit.administer().servers().await.unwrap();
         for lock in [&explicit, &implicit] {
             assert!(!connect_warnings(lock).await.contains("schema"));
         }
@@ -111,7 +111,7 @@ async fn renewals_use_the_explicit_schema() {
 async fn job_records_in_another_schema_cause_a_warning_without_fencing_tokens() {
     let (server, by_path) = server();
     let open = |url: &str| client(&format!("{url}?strategy=advisory&fences=false&op_timeout=10s"));
-    open(&by_path).raise_watermark(&Key::new("job").unwrap(), 1).await.unwrap();
+    open(&by_path).administer().raise_watermark(&Key::new("job").unwrap(), 1).await.unwrap();
     let same_schema = connect_warnings(&open(&by_path)).await;
     assert!(!same_schema.contains("also exists"), "{same_schema}");
     let other_schema = connect_warnings(&open(&server.url())).await;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Action, Disconnect, MariaDb, Postgres, Rule, Stale, Toward};
 use futures_util::future::join_all;
-use lockkit_core::{Attempt, DistributedLock, Error, Guard, LockExt, Mode, Request, Stage};
+use lockkit_core::{
+    Attempt, Deadline, DistributedLock, Error, Guard, LockExt, Mode, Request, Stage,
+};
 
 use crate::common::claim;
 use crate::common::server::*;
@@ -145,12 +147,12 @@ async fn a_lock_held_by_the_claims_own_session_is_not_reported_as_busy() {
 
             let mut contender = lock.contend(claim(KEY, Mode::Exclusive, TTL));
             proxy.hold(Toward::Client);
-            let first = contender.attempt(Stage::Try, TTL);
+            let first = contender.attempt(Stage::Try, Deadline::after(TTL));
             assert!(tokio::time::timeout(SHORT_TIMEOUT / 2, first).await.is_err());
             // The server does not learn that the client has closed the session.
             proxy.forget(Stale::Discard);
             proxy.pass(Toward::Client);
-            let second = contender.attempt(Stage::Try, SHORT_TIMEOUT).await;
+            let second = contender.attempt(Stage::Try, Deadline::after(SHORT_TIMEOUT)).await;
             assert!(!matches!(second, Ok(Attempt::Busy { .. })), "{strategy}");
             let error = second.unwrap_err();
             assert!(matches!(error, Error::Unavailable(_)), "{strategy}: {error}");

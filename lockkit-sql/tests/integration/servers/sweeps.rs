@@ -7,7 +7,7 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Action, MariaDb, Postgres, Rule};
 use futures_util::future::{join_all, maybe_done};
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{Capability, DistributedLock, Guard, LockExt, Mode};
+use lockkit_core::{Capability, Deadline, DistributedLock, Guard, LockExt, Mode};
 use lockkit_sql::SqlLock;
 use tokio::time::timeout;
 
@@ -158,7 +158,7 @@ async fn pruning_an_expired_record_spares_a_permit_that_is_granted_meanwhile() {
         let _holder = lock.acquire(request()).await.unwrap();
         let mut expired = lock.contend(claim(KEY, permit(2), TTL));
         try_once(&mut expired).await.unwrap();
-        expired.linger(Duration::ZERO, OP_TIMEOUT).await.unwrap();
+        expired.linger(Duration::ZERO, Deadline::after(OP_TIMEOUT)).await.unwrap();
 
         let (proxy, url) = db.start_proxy();
         let delay = Action::Delay(SHORT_TIMEOUT);

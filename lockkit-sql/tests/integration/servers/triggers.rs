@@ -8,7 +8,9 @@ use std::time::Duration;
 use conformance_tests::servers::MariaDb;
 use futures_util::future::join_all;
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{DistributedLock, Error, Guard, JobOutcome, Key, LockExt, Mode, Resumption};
+use lockkit_core::{
+    Deadline, DistributedLock, Error, Guard, JobOutcome, Key, LockExt, Mode, Resumption,
+};
 use lockkit_sql::SqlLock;
 use lockkit_sql::transactions::{MYSQL_TABLE, begin_fenced};
 
@@ -52,7 +54,7 @@ async fn create_tables(db: &Db, strategy: &str) -> (String, String) {
     let params = format!("strategy={strategy}&table={table}&op_timeout=10s");
     let owner = db.client(&params);
     grant(&owner, "first").await.release().await.unwrap();
-    owner.raise_watermark(&Key::new("first").unwrap(), 1).await.unwrap();
+    owner.administer().raise_watermark(&Key::new("first").unwrap(), 1).await.unwrap();
     (params, table)
 }
 
@@ -138,13 +140,16 @@ async fn every_mode_is_granted_and_resumed_with_its_token() {
             assert_eq!(fence, stored_fence(&db, &table, strategy, KEY), "{strategy} {mode}");
 
             let mut resumed = other.contend(claim(KEY, mode, TTL));
-            let result = resumed.resume(&[token], OP_TIMEOUT).await.unwrap();
+            let result = resumed.resume(&[token], Deadline::after(OP_TIMEOUT)).await.unwrap();
             let Resumption::Resumed { fence: same, .. } = result else { panic!("{result:?}") };
             assert_eq!(same, Some(fence), "{strategy} {mode}");
-            let again = other.contend(claim(KEY, mode, TTL)).resume(&[token], OP_TIMEOUT).await;
+            let again = other
+                .contend(claim(KEY, mode, TTL))
+                .resume(&[token], Deadline::after(OP_TIMEOUT))
+                .await;
             assert!(matches!(again, Ok(Resumption::Gone)), "{strategy} {mode}: {again:?}");
 
-            resumed.release(OP_TIMEOUT).await.unwrap();
+            resumed.release(Deadline::after(OP_TIMEOUT)).await.unwrap();
             assert_eq!(lock.inspect(&Key::new(KEY).unwrap()).await.unwrap(), None);
         }
     }

@@ -27,18 +27,18 @@ fn instructions(error: &Error) -> String {
 
 /// Checks that `reader` notices a table that `writer` creates later.
 async fn assert_shared(reader: &SqlLock, writer: &SqlLock) {
-    assert_eq!(reader.watermark(&name()).await.unwrap(), 0);
-    assert_eq!(reader.list_watermarks("").await.unwrap(), []);
-    assert!(!writer.remove_watermark(&name()).await.unwrap());
-    writer.raise_watermark(&name(), 9).await.unwrap();
-    assert_eq!(reader.list_watermarks("cut-over 'é").await.unwrap(), [name()]);
-    assert!(writer.remove_watermark(&name()).await.unwrap());
-    assert!(!writer.remove_watermark(&name()).await.unwrap());
+    assert_eq!(reader.administer().watermark(&name()).await.unwrap(), 0);
+    assert_eq!(reader.administer().list_watermarks("").await.unwrap(), []);
+    assert!(!writer.administer().remove_watermark(&name()).await.unwrap());
+    writer.administer().raise_watermark(&name(), 9).await.unwrap();
+    assert_eq!(reader.administer().list_watermarks("cut-over 'é").await.unwrap(), [name()]);
+    assert!(writer.administer().remove_watermark(&name()).await.unwrap());
+    assert!(!writer.administer().remove_watermark(&name()).await.unwrap());
     for (value, expected) in [(0, 0), (7, 7), (3, 7), (MAX, MAX)] {
-        writer.raise_watermark(&name(), value).await.unwrap();
-        assert_eq!(reader.watermark(&name()).await.unwrap(), expected);
+        writer.administer().raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(reader.administer().watermark(&name()).await.unwrap(), expected);
     }
-    assert_eq!(reader.watermark(&Key::new("other").unwrap()).await.unwrap(), 0);
+    assert_eq!(reader.administer().watermark(&Key::new("other").unwrap()).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,10 +52,10 @@ async fn a_holder_of_the_whole_pool_notices_a_new_table() {
             assert_shared(&reader, &db.client(&params)).await;
 
             db.sql(&format!("UPDATE {table}_watermarks SET value = -1"));
-            let error = reader.watermark(&name()).await.unwrap_err();
+            let error = reader.administer().watermark(&name()).await.unwrap_err();
             assert!(error.to_string().contains("negative"), "{error}");
             db.sql(&format!("DROP TABLE {table}_watermarks"));
-            assert_eq!(reader.watermark(&name()).await.unwrap(), 0);
+            assert_eq!(reader.administer().watermark(&name()).await.unwrap(), 0);
         }
     }
 }
@@ -65,9 +65,10 @@ async fn concurrent_first_raises_keep_the_highest_value() {
     for db in Db::start_both() {
         let clients = [(); 6].map(|()| db.client("op_timeout=10s"));
         let name = name();
-        let raises = clients.iter().zip(1..).map(|(lock, n)| lock.raise_watermark(&name, n));
+        let raises =
+            clients.iter().zip(1..).map(|(lock, n)| lock.administer().raise_watermark(&name, n));
         try_join_all(raises).await.unwrap();
-        assert_eq!(clients[0].watermark(&name).await.unwrap(), 6);
+        assert_eq!(clients[0].administer().watermark(&name).await.unwrap(), 6);
     }
 }
 
@@ -76,14 +77,14 @@ async fn a_listing_spans_pages_of_the_longest_names() {
     for db in Db::start_both() {
         let lock = db.client("op_timeout=10s");
         for other in ["job", "job;"] {
-            lock.raise_watermark(&Key::new(other).unwrap(), 1).await.unwrap();
+            lock.administer().raise_watermark(&Key::new(other).unwrap(), 1).await.unwrap();
         }
         let cast = if matches!(db, Db::Postgres(_)) { "::bytea" } else { "" };
         let row = |n| format!("(rpad('job:{n}', 512, 'x'){cast}, 1)");
         let rows: Vec<_> = (1000..2100).map(row).collect();
         db.sql(&format!("INSERT INTO lockkit_claims_watermarks VALUES {}", rows.join(",")));
         let expected = (1000..2100).map(|n| Key::new(format!("job:{n:x<508}")).unwrap());
-        assert!(lock.list_watermarks("job:").await.unwrap().into_iter().eq(expected));
+        assert!(lock.administer().list_watermarks("job:").await.unwrap().into_iter().eq(expected));
     }
 }
 
@@ -100,7 +101,7 @@ async fn poolers_schemas_and_application_pools_work_without_server_errors() {
         let schema = schema.map(|schema| format!("&schema={schema}")).unwrap_or_default();
         let pooled = client(&format!("{}?op_timeout=5s{schema}", pooler.url()));
         assert_shared(&direct, &pooled).await;
-        assert_eq!(pooled.watermark(&name()).await.unwrap(), MAX);
+        assert_eq!(pooled.administer().watermark(&name()).await.unwrap(), MAX);
     }
     let log = server.process().output();
     assert!(!log.lines().any(|l| l.contains("ERROR:") && l.contains("watermarks")), "{log}");
@@ -117,8 +118,8 @@ async fn the_table_is_created_beside_the_lock_table_and_with_its_privileges() {
     server.sql(setup).unwrap();
     let app = client(&format!("{}?op_timeout=5s", server.url().replace("postgres@", "app@")));
     assert_shared(&app, &owner).await;
-    app.raise_watermark(&name(), 1).await.unwrap();
-    let error = app.remove_watermark(&name()).await.unwrap_err();
+    app.administer().raise_watermark(&name(), 1).await.unwrap();
+    let error = app.administer().remove_watermark(&name()).await.unwrap_err();
     assert!(matches!(error, Error::Permission(_)), "{error:?}");
     assert!(instructions(&error).contains("DELETE"), "{error}");
 }
@@ -141,17 +142,17 @@ async fn errors_give_the_statements_to_run_and_an_unreadable_table_is_not_zero()
         db.sql(&format!("{prefix}GRANT SELECT, INSERT, UPDATE, DELETE ON lockkit_claims TO app"));
         let app = client(&url.replace("postgres@", "app@").replace("root@", "app@"));
 
-        let denied = app.raise_watermark(&name(), 5).await.unwrap_err();
+        let denied = app.administer().raise_watermark(&name(), 5).await.unwrap_err();
         assert!(matches!(denied, Error::Permission(_)), "{denied:?}");
         let owner = client(&format!("{url}&migrate=false"));
-        let forbidden = owner.raise_watermark(&name(), 5).await.unwrap_err();
+        let forbidden = owner.administer().raise_watermark(&name(), 5).await.unwrap_err();
         assert!(matches!(forbidden, Error::Configuration(_)), "{forbidden:?}");
         assert_eq!(instructions(&denied), instructions(&forbidden));
 
         db.sql(&format!("{prefix}{}", instructions(&denied)));
         assert_shared(&owner, &app).await;
         db.sql(&format!("{prefix}REVOKE ALL ON lockkit_claims_watermarks FROM app"));
-        let error = app.watermark(&name()).await.unwrap_err();
+        let error = app.administer().watermark(&name()).await.unwrap_err();
         assert!(matches!(error, Error::Permission(_)), "{error:?}");
         assert!(instructions(&error).contains("lockkit_claims_watermarks"));
     }
@@ -161,7 +162,7 @@ async fn errors_give_the_statements_to_run_and_an_unreadable_table_is_not_zero()
 async fn a_raise_and_a_removal_wait_for_the_disk_with_relaxed_durability() {
     let server = Postgres::start().unwrap();
     let lock = client(&format!("{}?durability=relaxed&pool=1&op_timeout=5s", server.url()));
-    lock.raise_watermark(&name(), 1).await.unwrap();
+    lock.administer().raise_watermark(&name(), 1).await.unwrap();
     // A deferred trigger sees the setting that the commit uses.
     let record = "CREATE TABLE commits (n serial, setting text); \
          CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO commits \
@@ -171,8 +172,8 @@ async fn a_raise_and_a_removal_wait_for_the_disk_with_relaxed_durability() {
          CREATE CONSTRAINT TRIGGER t AFTER INSERT ON lockkit_claims \
          INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record()";
     server.sql(record).unwrap();
-    lock.raise_watermark(&name(), 2).await.unwrap();
-    assert!(lock.remove_watermark(&name()).await.unwrap());
+    lock.administer().raise_watermark(&name(), 2).await.unwrap();
+    assert!(lock.administer().remove_watermark(&name()).await.unwrap());
     let _guard = grant(&lock, KEY).await;
     let settings = server.sql("SELECT setting FROM commits ORDER BY n").unwrap();
     assert_eq!(settings, ["on", "on", "off"]);
@@ -185,21 +186,22 @@ async fn a_demoted_primary_is_neither_read_nor_written() {
         let clients = [(); 4].map(|()| client(&format!("{}?op_timeout=2s", server.url())));
         let [reader, writer, lister, remover] = &clients;
         if table_exists {
-            writer.raise_watermark(&name(), 1).await.unwrap();
+            writer.administer().raise_watermark(&name(), 1).await.unwrap();
         }
         for client in &clients {
             client.ping().await.unwrap();
         }
         server.sql("SET GLOBAL read_only = 1").unwrap();
-        let read = reader.watermark(&name()).await.unwrap_err();
-        let raised = writer.raise_watermark(&name(), 2).await.unwrap_err();
-        let listed = lister.list_watermarks("").await.unwrap_err();
-        let removed = remover.remove_watermark(&Key::new("absent").unwrap()).await.unwrap_err();
+        let read = reader.administer().watermark(&name()).await.unwrap_err();
+        let raised = writer.administer().raise_watermark(&name(), 2).await.unwrap_err();
+        let listed = lister.administer().list_watermarks("").await.unwrap_err();
+        let removed =
+            remover.administer().remove_watermark(&Key::new("absent").unwrap()).await.unwrap_err();
         for error in [read, raised, listed, removed] {
             assert!(error.to_string().contains("read-only"), "{error}");
         }
         server.sql("SET GLOBAL read_only = 0").unwrap();
-        assert_eq!(reader.watermark(&name()).await.unwrap(), u64::from(table_exists));
+        assert_eq!(reader.administer().watermark(&name()).await.unwrap(), u64::from(table_exists));
     }
 }
 
@@ -224,19 +226,19 @@ async fn the_table_belongs_to_the_owner_of_the_lock_table() {
             client(&format!("{url}?strategy=version&table={user}&op_timeout=10s"))
         };
         let creator = connect(user);
-        creator.raise_watermark(&name(), 1).await.unwrap();
+        creator.administer().raise_watermark(&name(), 1).await.unwrap();
         let owner =
             format!("SELECT tableowner FROM pg_tables WHERE tablename = '{user}_watermarks'");
         assert_eq!(server.sql(&owner).unwrap(), [expected], "the owner after a raise by {user}");
         let remedy = format!(r#"ALTER TABLE public.{user}_watermarks OWNER TO "The App""#);
         let warnings = creator.core().warnings().join("\n");
         assert_eq!(warnings.contains(&remedy), user == expected, "{user}: {warnings}");
-        let findings = creator.servers().await.unwrap().remove(0).findings;
+        let findings = creator.administer().servers().await.unwrap().remove(0).findings;
         let details =
             format!("{:?}", Vec::from_iter(findings.iter().filter(|each| !each.is_warning())));
         assert_eq!(details.contains("OWNER TO"), user == expected, "{user}: {details}");
         for login in ["member", "noinherit", "outsider"] {
-            connect(login).raise_watermark(&name(), 2).await.unwrap();
+            connect(login).administer().raise_watermark(&name(), 2).await.unwrap();
         }
     }
 }
@@ -248,7 +250,7 @@ async fn a_repeated_raise_waits_for_a_semi_synchronous_replica() {
     let primary = MariaDb::builder().binary_log().set("binlog-format", "ROW").start().unwrap();
     let connect = |timeout| client(&format!("{}?op_timeout={timeout}", primary.url()));
     let raise = async || {
-        connect("10s").raise_watermark(&name(), 7).await.unwrap();
+        connect("10s").administer().raise_watermark(&name(), 7).await.unwrap();
         primary.sql("SELECT @@gtid_binlog_pos").unwrap()
     };
     // The error below does not show this, because the client also notices the missing replica.
@@ -256,7 +258,7 @@ async fn a_repeated_raise_waits_for_a_semi_synchronous_replica() {
     let wait = "SET GLOBAL rpl_semi_sync_master_timeout = 86400000; \
                 SET GLOBAL rpl_semi_sync_master_enabled = 1";
     primary.sql(wait).unwrap();
-    let result = connect("1s").raise_watermark(&name(), 7).await;
+    let result = connect("1s").administer().raise_watermark(&name(), 7).await;
     assert!(
         matches!(result, Err(Error::Unavailable(_))),
         "confirmed without a replica: {result:?}"
@@ -269,7 +271,7 @@ async fn a_holder_can_raise_while_new_connections_are_refused() {
     server.sql("CREATE USER app SUPERUSER").unwrap();
     let lock = client(&format!("{}?op_timeout=5s", server.url().replace("postgres@", "app@")));
     let guard = grant(&lock, KEY).await;
-    lock.raise_watermark(&name(), 1).await.unwrap();
+    lock.administer().raise_watermark(&name(), 1).await.unwrap();
     guard.extend().await.unwrap();
     server.sql("ALTER USER app NOLOGIN").unwrap();
     // Leaves only the connections that renew.
@@ -278,8 +280,8 @@ async fn a_holder_can_raise_while_new_connections_are_refused() {
         server.kill_connections(others).unwrap() == 0
     })
     .await;
-    lock.raise_watermark(&name(), 2).await.unwrap();
-    assert_eq!(lock.watermark(&name()).await.unwrap(), 2);
+    lock.administer().raise_watermark(&name(), 2).await.unwrap();
+    assert_eq!(lock.administer().watermark(&name()).await.unwrap(), 2);
     guard.extend().await.unwrap();
 }
 
@@ -307,7 +309,12 @@ async fn statements_on_a_galera_node_wait_for_earlier_commits() {
         "CREATE FUNCTION setting() RETURNS BIGINT NO SQL RETURN @@session.wsrep_sync_wait; \
          CREATE VIEW lockkit_claims_watermarks AS SELECT 'name' AS name, setting() AS value",
     );
-    let setting = db.client("op_timeout=10s").watermark(&Key::new("name").unwrap()).await.unwrap();
+    let setting = db
+        .client("op_timeout=10s")
+        .administer()
+        .watermark(&Key::new("name").unwrap())
+        .await
+        .unwrap();
     assert_eq!(setting, 15, "the session does not wait for the cluster");
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use conformance_tests::servers::{Disconnect, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
-use lockkit_core::{Attempt, BootInstant, Contender, Renewal, Stage};
+use lockkit_core::{Attempt, BootInstant, Contender, Deadline, Renewal, Stage};
 use lockkit_zk::ZkLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +16,10 @@ async fn next_in_queue(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
     let predecessor = must_acquire(lock, key).await;
     let mut waiter = contender(lock, key);
     for stage in [Stage::First, Stage::Wait] {
-        assert!(matches!(waiter.attempt(stage, TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
+        assert!(matches!(
+            waiter.attempt(stage, Deadline::after(TIMEOUT)).await.unwrap(),
+            Attempt::Busy { .. }
+        ));
     }
     predecessor.release().await.unwrap();
     waiter
@@ -49,7 +52,7 @@ async fn a_deposed_leader_neither_renews_nor_grants() {
         renewed |= member.is_held();
     }
     let _awaited = must_acquire(&rival, "awaited").await;
-    let attempt = waiter.attempt(Stage::Wait, Duration::from_millis(500)).await;
+    let attempt = waiter.attempt(Stage::Wait, Deadline::after(Duration::from_millis(500))).await;
     let granted = matches!(attempt, Ok(Attempt::Granted { .. }));
     assert!(!renewed && !granted, "two holders: renewed={renewed}, granted={granted}");
     assert!(
@@ -73,12 +76,12 @@ async fn renewals_share_one_write_that_needs_no_write_permission() {
         holders.push(holding(&lock, &format!("key-{n}")).await);
     }
     let mut waiter = contender(&lock, "key-0");
-    waiter.attempt(Stage::Wait, TIMEOUT).await.unwrap();
+    waiter.attempt(Stage::Wait, Deadline::after(TIMEOUT)).await.unwrap();
 
     let before = last_zxid(&server);
     let mut first_reply = None;
     for holder in &mut holders {
-        let Renewal::Extended(lease) = holder.renew(TIMEOUT).await.unwrap() else {
+        let Renewal::Extended(lease) = holder.renew(Deadline::after(TIMEOUT)).await.unwrap() else {
             panic!("the lock was lost")
         };
         let first_reply = *first_reply.get_or_insert_with(BootInstant::now);
@@ -96,7 +99,7 @@ async fn an_early_renewal_does_not_reuse_an_old_write() {
     for pause in [Duration::ZERO, Duration::ZERO, TTL / 10] {
         tokio::time::sleep(pause).await;
         let requested = BootInstant::now();
-        let Renewal::Extended(lease) = holder.renew(TIMEOUT).await.unwrap() else {
+        let Renewal::Extended(lease) = holder.renew(Deadline::after(TIMEOUT)).await.unwrap() else {
             panic!("the lock was lost")
         };
         assert!(lease.sent >= requested, "{:?} too early", requested.since(lease.sent));
@@ -133,15 +136,16 @@ async fn a_new_session_id_invalidates_the_nodes_of_the_old_session() {
     let old_nodes = queue(server(), "replaced-awaited");
 
     proxy.disconnect(Disconnect::Reset);
-    let renewed = matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_));
-    let attempt = waiter.attempt(Stage::Wait, TIMEOUT).await.unwrap();
+    let renewed =
+        matches!(holder.renew(Deadline::after(TIMEOUT)).await.unwrap(), Renewal::Extended(_));
+    let attempt = waiter.attempt(Stage::Wait, Deadline::after(TIMEOUT)).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
     let granted = queue(server(), "replaced-awaited") == old_nodes;
     assert!(
         !renewed && !granted,
         "used the old session's node: renewed={renewed}, granted={granted}"
     );
-    assert!(matches!(waiter.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(waiter.renew(Deadline::after(TIMEOUT)).await.unwrap(), Renewal::Extended(_)));
 }
 
 #[tokio::test]

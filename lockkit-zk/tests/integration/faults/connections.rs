@@ -7,7 +7,9 @@ use std::time::Duration;
 use conformance_tests::servers::{
     Action, Disconnect, Framing, Proxy, Rule, Stale, Toward, Zookeeper,
 };
-use lockkit_core::{Attempt, DistributedLock, LockExt, Released, Renewal, Request, Stage};
+use lockkit_core::{
+    Attempt, Deadline, DistributedLock, LockExt, Released, Renewal, Request, Stage,
+};
 use tokio::runtime::Builder;
 
 use super::fixture::*;
@@ -45,14 +47,14 @@ async fn a_repeated_try_finds_its_own_node() {
         must_acquire(&lock, key).await.release().await.unwrap();
         let mut claim = contender(&lock, key);
         proxy.hold(Toward::Client);
-        claim.attempt(Stage::Try, Duration::from_millis(500)).await.unwrap_err();
+        claim.attempt(Stage::Try, Deadline::after(Duration::from_millis(500))).await.unwrap_err();
         wait_for_queue_len(server(), key, 1).await;
         let first = queue(server(), key);
         if disconnects {
             proxy.disconnect(Disconnect::Reset);
         }
         proxy.pass(Toward::Client);
-        let attempt = claim.attempt(Stage::Try, TIMEOUT).await.unwrap();
+        let attempt = claim.attempt(Stage::Try, Deadline::after(TIMEOUT)).await.unwrap();
         assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
         assert_eq!(queue(server(), key), first);
     }
@@ -100,13 +102,13 @@ async fn a_session_and_its_watches_move_off_a_dead_connection() {
     // The second round starts from a driver client that has already taken over.
     for _ in 0..2 {
         proxy.forget(Stale::Discard);
-        let renewal = holder.renew(Duration::from_secs(8)).await.unwrap();
+        let renewal = holder.renew(Deadline::after(Duration::from_secs(8))).await.unwrap();
         assert!(matches!(renewal, Renewal::Extended(_)), "{renewal:?}");
     }
     assert_eq!(session_of(&server, &queue(&server, "moved")[0]), session);
     blocker.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert_eq!(holder.release(TIMEOUT).await.unwrap(), Released::Freed);
+    assert_eq!(holder.release(Deadline::after(TIMEOUT)).await.unwrap(), Released::Freed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,7 +121,10 @@ async fn a_slow_connection_stays_in_use() {
     let session = session_of(server(), &queue(server(), "slow-connection")[0]);
     let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
     for _ in 0..3 {
-        assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+        assert!(matches!(
+            holder.renew(Deadline::after(TIMEOUT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
     }
     assert_eq!(resumed.count(), 0);
 }
@@ -134,7 +139,7 @@ async fn a_session_that_is_slow_on_every_connection_stops_moving() {
     let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
     proxy.rule(Rule::requests("/backlog").act(Action::Delay(Duration::from_millis(800))));
 
-    let attempt = contender(&lock, "backlog").attempt(Stage::First, TIMEOUT).await;
+    let attempt = contender(&lock, "backlog").attempt(Stage::First, Deadline::after(TIMEOUT)).await;
     let moves = resumed.count();
     assert!(matches!(attempt, Ok(Attempt::Granted { .. })), "after {moves} moves: {attempt:?}");
 }
@@ -151,7 +156,10 @@ async fn a_connection_stays_in_use_while_only_writes_are_slow() {
     let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
     let writes = proxy.rule(Rule::requests(CHECK).act(Action::Delay(Duration::from_millis(800))));
     while writes.count() < 3 {
-        assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+        assert!(matches!(
+            holder.renew(Deadline::after(TIMEOUT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
     }
     assert_eq!(resumed.count(), 0, "the session moved");
 }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, Proxy, Zookeeper, ZookeeperEnsemble};
-use lockkit_core::{DistributedLock, Error, Renewal, Require};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Renewal, Require};
 
 use super::fixture::*;
 
@@ -20,7 +20,7 @@ async fn separate_servers_in_one_url_are_reported() {
     let warnings = lock.core().warnings();
     let warning = warnings.iter().find(|text| text.contains("not one ensemble"));
     let warning = warning.expect("no warning about separate servers");
-    let servers = lock.servers().await.unwrap();
+    let servers = lock.administer().servers().await.unwrap();
     assert!(servers[0].warnings().any(|each| warning.starts_with(&each.text())), "{servers:?}");
 
     let strict = client(&hosts, PARAMS);
@@ -59,6 +59,6 @@ async fn the_connection_limit_costs_no_lock_and_is_named() {
         }
     };
     assert!(error.to_string().contains("`maxClientCnxns`"), "{error}");
-    assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
-    holder.release(TIMEOUT).await.unwrap();
+    assert!(matches!(holder.renew(Deadline::after(TIMEOUT)).await.unwrap(), Renewal::Extended(_)));
+    holder.release(Deadline::after(TIMEOUT)).await.unwrap();
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Action, Disconnect, Framing, Proxy, Rule, Toward};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, DistributedLock, Key, LockExt, LossReason, Mode, Released,
-    Renewal, Request, Stage,
+    Attempt, BootInstant, Claim, Deadline, DistributedLock, Key, LockExt, LossReason, Mode,
+    Released, Renewal, Request, Stage,
 };
 use lockkit_zk::ZkLock;
 
@@ -130,7 +130,7 @@ async fn dropping_a_contender_deletes_its_node_and_keeps_the_session() {
     let other = must_acquire(&lock, "net-other").await;
     let key = Key::new("net-dropped").unwrap();
     let mut dropped = lock.contend(Claim::new(key, Mode::Exclusive, Duration::from_secs(9)));
-    dropped.attempt(Stage::First, TIMEOUT).await.unwrap();
+    dropped.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap();
     assert_eq!(queue(server(), "net-dropped").len(), 1);
     drop(dropped);
     wait_for_queue_len(server(), "net-dropped", 0).await;
@@ -157,15 +157,18 @@ async fn a_node_of_another_session_is_never_adopted() {
             proxy.rule(create.times(1));
         }
         let mut contender = lock.contend(claim);
-        let attempt = contender.attempt(Stage::First, TIMEOUT).await.unwrap();
+        let attempt = contender.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap();
         assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
         let nodes = queue(server(), "net-dead");
         assert!(
             nodes.len() == 1 && nodes[0] != foreign,
             "adopted another session's node: {nodes:?}"
         );
-        assert!(matches!(contender.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
-        assert_eq!(contender.release(TIMEOUT).await.unwrap(), Released::Freed);
+        assert!(matches!(
+            contender.renew(Deadline::after(TIMEOUT)).await.unwrap(),
+            Renewal::Extended(_)
+        ));
+        assert_eq!(contender.release(Deadline::after(TIMEOUT)).await.unwrap(), Released::Freed);
     }
 }
 

@@ -10,7 +10,8 @@ use conformance_tests::servers::Zookeeper;
 use futures_util::future::join_all;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Attempt, Claim, Contender, DistributedLock, Guard, Key, LockExt, Mode, Renewal, Request, Stage,
+    Attempt, Claim, Contender, Deadline, DistributedLock, Guard, Key, LockExt, Mode, Renewal,
+    Request, Stage,
 };
 use lockkit_zk::ZkLock;
 
@@ -56,7 +57,7 @@ pub(crate) fn contender(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
 /// A [`contender`] that holds `key`.
 pub(crate) async fn holding(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
     let mut holder = contender(lock, key);
-    let attempt = holder.attempt(Stage::First, TIMEOUT).await.unwrap();
+    let attempt = holder.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
     holder
 }
@@ -72,7 +73,8 @@ pub(crate) async fn holding_many(
 
 /// Renews all claims concurrently, and returns whether each was extended.
 pub(crate) async fn renew_all(holders: &mut [Box<dyn Contender>]) -> Vec<bool> {
-    let renewals = join_all(holders.iter_mut().map(|holder| holder.renew(TIMEOUT))).await;
+    let renewals =
+        join_all(holders.iter_mut().map(|holder| holder.renew(Deadline::after(TIMEOUT)))).await;
     renewals.into_iter().map(|renewal| matches!(renewal.unwrap(), Renewal::Extended(_))).collect()
 }
 

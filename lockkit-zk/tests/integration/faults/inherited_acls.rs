@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Framing, Proxy, Stale, Toward};
 use lockkit_core::support::{Check, Finding};
-use lockkit_core::{DistributedLock, Error, Key, LockExt};
+use lockkit_core::{Deadline, DistributedLock, Error, Key, LockExt};
 use lockkit_zk::ZkLock;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
@@ -90,7 +90,8 @@ fn job() -> Key {
 }
 
 async fn open_acl_finding(lock: &ZkLock) -> Option<Finding> {
-    let findings = lock.servers().await.unwrap().into_iter().flat_map(|server| server.findings);
+    let findings =
+        lock.administer().servers().await.unwrap().into_iter().flat_map(|server| server.findings);
     findings.into_iter().find(|finding| finding.check == Check::OpenAcl)
 }
 
@@ -103,8 +104,8 @@ async fn assert_shared(a: &ZkLock, b: &ZkLock) {
         let waiter = tokio::spawn(second.acquire(waiting_request(KEY)));
         guard.release().await.unwrap();
         waiter.await.unwrap().unwrap().release().await.unwrap();
-        first.raise_watermark(&job(), value).await.unwrap();
-        assert_eq!(second.watermark(&job()).await.unwrap(), value);
+        first.administer().raise_watermark(&job(), value).await.unwrap();
+        assert_eq!(second.administer().watermark(&job()).await.unwrap(), value);
     }
 }
 
@@ -117,8 +118,8 @@ async fn every_node_gets_the_acl_of_a_private_parent() {
     let locks = [client(), client(), client(), client()];
     let _first = holding(&locks[0], KEY).await;
     let _second = tokio::spawn(locks[1].acquire(waiting_request(KEY).timeout(TIMEOUT * 2)));
-    locks[2].raise_watermark(&job(), 1).await.unwrap();
-    locks[3].raise_watermark(&job(), 2).await.unwrap();
+    locks[2].administer().raise_watermark(&job(), 1).await.unwrap();
+    locks[3].administer().raise_watermark(&job(), 2).await.unwrap();
     // Two ancestors, a lock with two claims, and a watermark with its value.
     parent.assert_descendants(7, &acl).await;
     assert_eq!(open_acl_finding(&locks[0]).await, None);
@@ -245,7 +246,7 @@ async fn the_documented_rotation_keeps_locks_and_watermarks() {
     let path = file.path().display();
     let lock =
         open(&format!("zk://app@{}/acl-documented?password_file={path}", server().address()));
-    lock.raise_watermark(&job(), 0).await.unwrap();
+    lock.administer().raise_watermark(&job(), 0).await.unwrap();
     let guard = must_acquire(&lock, "held").await;
 
     set_recursively(&[OLD, NEW]).await;
@@ -264,7 +265,7 @@ async fn the_documented_rotation_keeps_locks_and_watermarks() {
 async fn a_holder_admits_a_new_password_to_existing_nodes() {
     let parent = Parent::create("/acl-rotation", &all(&[OLD])).await;
     let before = parent.client(OLD, "ttl=6s");
-    before.raise_watermark(&job(), 1).await.unwrap();
+    before.administer().raise_watermark(&job(), 1).await.unwrap();
     must_acquire(&before, "idle").await.release().await.unwrap();
     let guard = must_acquire(&before, KEY).await;
 
@@ -280,14 +281,14 @@ async fn a_holder_admits_a_new_password_to_existing_nodes() {
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     must_acquire(&after, "idle").await.release().await.unwrap();
-    assert_eq!(after.watermark(&job()).await.unwrap(), 1);
-    after.raise_watermark(&job(), 2).await.unwrap();
+    assert_eq!(after.administer().watermark(&job()).await.unwrap(), 1);
+    after.administer().raise_watermark(&job(), 2).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_lived_client_admits_a_new_password_to_all_watermarks() {
     let parent = Parent::create("/acl-cron", &all(&[OLD])).await;
-    parent.client(OLD, "").raise_watermark(&job(), 1).await.unwrap();
+    parent.client(OLD, "").administer().raise_watermark(&job(), 1).await.unwrap();
     parent.set_acl(&all(&[OLD, NEW])).await;
     let during = parent.client(OLD, "");
     must_acquire(&during, KEY).await.release().await.unwrap();
@@ -334,20 +335,20 @@ async fn a_session_keeps_its_old_password_on_a_new_connection() {
     let address = proxy.address();
     let path = file.path().display();
     let lock = open(&format!("zk://app@{address}/acl-moved?password_file={path}"));
-    lock.raise_watermark(&job(), 1).await.unwrap();
+    lock.administer().raise_watermark(&job(), 1).await.unwrap();
     let mut holder = holding(&lock, KEY).await;
 
     fs::write(&file, "new").unwrap();
     parent.set_acl(&all(&[NEW])).await;
     proxy.forget(Stale::Discard);
     assert_eq!(renew_all(std::slice::from_mut(&mut holder)).await, [true]);
-    holder.release(TIMEOUT).await.expect("the holder can release");
+    holder.release(Deadline::after(TIMEOUT)).await.expect("the holder can release");
     must_acquire(&lock, "other").await.release().await.unwrap();
 
     let after = parent.client(NEW, "");
     let readable = async {
-        while after.watermark(&job()).await.is_err() {
-            lock.watermark(&job()).await.unwrap();
+        while after.administer().watermark(&job()).await.is_err() {
+            lock.administer().watermark(&job()).await.unwrap();
         }
     };
     within(TIMEOUT, "the watermark admits the new password", readable).await;

@@ -6,7 +6,7 @@ use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::Zookeeper;
 use futures_util::{StreamExt, stream};
-use lockkit_core::{Error, LockExt, Request, Settings, Stage};
+use lockkit_core::{Deadline, Error, LockExt, Request, Settings, Stage};
 use lockkit_zk::{ZkLock, ZkOptions};
 use zookeeper_client::Client;
 
@@ -36,7 +36,7 @@ async fn holders_and_waiters_are_spread_over_sessions() {
     let mut claims = Vec::new();
     for n in 0..CLAIMS {
         let mut claim = contender(&lock, &format!("key-{}", n / 2));
-        claim.attempt(Stage::First, TIMEOUT).await.unwrap();
+        claim.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap();
         claims.push(claim);
     }
     let bytes = path_bytes(&root);

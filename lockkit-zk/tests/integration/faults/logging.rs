@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lockkit_core::Renewal;
+use lockkit_core::{Deadline, Renewal};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
@@ -32,5 +32,5 @@ async fn a_blocked_logger_does_not_stall_renewals() {
     let _guard = must_acquire(&lock, "first").await;
     let mut holder = holding(&lock, "logged").await;
     BLOCKED.store(true, Ordering::Relaxed);
-    assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(holder.renew(Deadline::after(TIMEOUT)).await.unwrap(), Renewal::Extended(_)));
 }

@@ -1,7 +1,7 @@
 //! Authentication, ACLs and quotas.
 
 use conformance_tests::servers::{Disconnect, Framing, Proxy, Zookeeper};
-use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Which};
+use lockkit_core::{Deadline, DistributedLock, Error, LockExt, Renewal, Which};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::fixture::*;
@@ -62,7 +62,7 @@ async fn an_exhausted_quota_fails_acquires_but_not_renewals() {
     let lock = open(&format!("zk://{}/full?prefix=", proxy.address()));
     let mut holder = holding(&lock, "a").await;
     proxy.disconnect(Disconnect::Reset);
-    assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    assert!(matches!(holder.renew(Deadline::after(TIMEOUT)).await.unwrap(), Renewal::Extended(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

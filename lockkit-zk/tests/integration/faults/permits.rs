@@ -4,7 +4,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use conformance_tests::servers::{Action, Disconnect, Framing, Proxy, Rule};
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, LockExt, Mode, Stage, Wake};
+use lockkit_core::{
+    Attempt, Claim, Contender, Deadline, DistributedLock, Key, LockExt, Mode, Stage, Wake,
+};
 use lockkit_zk::ZkLock;
 use tokio::task::JoinSet;
 use zookeeper_client::{Acls, Client, CreateMode, EventType};
@@ -32,7 +34,7 @@ impl Caller {
 
     /// Returns the fencing token if the claim is granted.
     async fn attempt(&mut self, stage: Stage) -> Option<u64> {
-        match self.claim.attempt(stage, TIMEOUT).await.unwrap() {
+        match self.claim.attempt(stage, Deadline::after(TIMEOUT)).await.unwrap() {
             Attempt::Granted { fence, .. } => Some(fence.unwrap()),
             Attempt::Busy { wake, .. } => {
                 self.wake = wake;
@@ -46,7 +48,7 @@ impl Caller {
     }
 
     async fn release(&mut self) {
-        self.claim.release(TIMEOUT).await.unwrap();
+        self.claim.release(Deadline::after(TIMEOUT)).await.unwrap();
     }
 }
 
@@ -96,7 +98,7 @@ async fn readers_behind_a_writer_acquire_together() {
     let clients = clients("");
     let mut writer = holding(&clients[0], "permits-readers").await;
     let mut readers = join(&clients, "permits-readers", Mode::Shared, 0, 6).await;
-    writer.release(TIMEOUT).await.unwrap();
+    writer.release(Deadline::after(TIMEOUT)).await.unwrap();
     for reader in readers.iter_mut().rev() {
         reader.notified().await;
         assert!(reader.attempt(Stage::Wait).await.is_some());

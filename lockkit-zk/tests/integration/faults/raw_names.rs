@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use conformance_tests::servers::Zookeeper;
-use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Which};
+use lockkit_core::{Baseline, DistributedLock, Error, Key, LockExt, Request, Which};
 use lockkit_zk::ZkLock;
 
 use super::fixture::*;
@@ -34,7 +34,7 @@ async fn list(lock: &ZkLock, prefix: &str) -> Vec<String> {
 async fn every_operation_uses_the_unencoded_name() {
     let lock = raw_client("/raw", "");
     for name in ["/locks/orders/42", "order:{42}", "user@example.com", "订单:1", "night ly"] {
-        lock.bare(key(name)).await.unwrap();
+        Baseline::of(&lock, &key(name)).await.unwrap();
         let path = format!("/raw/{}/lock-0000000000", name.trim_start_matches('/'));
         assert!(server().create(&path, "java").unwrap());
         assert!(lock.try_acquire(name).await.unwrap().is_none(), "{name}");
@@ -54,7 +54,7 @@ async fn nested_names_are_independent_locks() {
     let inner = must_acquire(&lock, "/a/b").await;
     assert_eq!(lock.inspect(&key("a")).await.unwrap(), None);
     assert!(!lock.force_release(&key("a"), Which::Whoever).await.unwrap());
-    lock.bare(key("a")).await.unwrap();
+    Baseline::of(&lock, &key("a")).await.unwrap();
     // The later cycles use the fast path.
     for _ in 0..6 {
         must_acquire(&lock, "a").await.release().await.unwrap();
@@ -81,7 +81,7 @@ async fn listing_walks_the_tree_in_pages() {
             holders.push(holding(&lock, name).await);
         }
         must_acquire(&lock, "released").await.release().await.unwrap();
-        lock.raise_watermark(&key("a"), 1).await.unwrap();
+        lock.administer().raise_watermark(&key("a"), 1).await.unwrap();
         for start in ["", "a", "/", "/x", "/a/1", "/a/1/", "a/1", "/a-", "none"] {
             let mut listed = list(&lock, start).await;
             listed.sort_unstable();
@@ -136,7 +136,7 @@ async fn a_name_that_cannot_be_stored_safely_is_refused() {
             lock.acquire(name).await.unwrap_err(),
             lock.inspect(&key(name)).await.unwrap_err(),
             lock.force_release(&key(name), Which::Whoever).await.unwrap_err(),
-            lock.bare(key(name)).await.unwrap_err(),
+            Baseline::of(&lock, &key(name)).await.unwrap_err(),
         ] {
             assert!(matches!(error, Error::Configuration(_)), "{name}: {error:?}");
             assert!(error.to_string().contains(reason), "{name}: {error}");

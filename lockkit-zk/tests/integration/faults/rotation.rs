@@ -144,16 +144,16 @@ async fn watermarks_survive_a_digest_rotation() {
     let [read, unused, late] = &names;
     let before = client("old", OLD);
     let during = client("old", &format!("{OLD},{NEW}"));
-    before.raise_watermark(read, 1).await.unwrap();
-    before.raise_watermark(unused, 1).await.unwrap();
-    during.watermark(read).await.unwrap();
-    before.raise_watermark(late, 1).await.unwrap();
-    during.watermark(late).await.unwrap();
+    before.administer().raise_watermark(read, 1).await.unwrap();
+    before.administer().raise_watermark(unused, 1).await.unwrap();
+    during.administer().watermark(read).await.unwrap();
+    before.administer().raise_watermark(late, 1).await.unwrap();
+    during.administer().watermark(late).await.unwrap();
 
     let after = client("new", NEW);
     for name in &names {
-        assert_eq!(after.watermark(name).await.unwrap(), 1);
-        after.raise_watermark(name, 2).await.unwrap();
-        assert!(after.remove_watermark(name).await.unwrap());
+        assert_eq!(after.administer().watermark(name).await.unwrap(), 1);
+        after.administer().raise_watermark(name, 2).await.unwrap();
+        assert!(after.administer().remove_watermark(name).await.unwrap());
     }
 }

@@ -15,32 +15,32 @@ fn name() -> Key {
 async fn a_watermark_needs_only_the_permissions_of_a_lock() {
     let params = format!("prefix=x/p:&acl=world:anyone:cdr&{LONG_TIMEOUTS}");
     let lock = open(&format!("zk://{}/marks?{params}", server().address()));
-    assert_eq!(lock.watermark(&name()).await.unwrap(), 0);
+    assert_eq!(lock.administer().watermark(&name()).await.unwrap(), 0);
     for (value, expected) in [(0, 0), (9, 9), (10, 10), (10, 10), (9, 10), (0, 10)] {
-        lock.raise_watermark(&name(), value).await.unwrap();
-        assert_eq!(lock.watermark(&name()).await.unwrap(), expected);
+        lock.administer().raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(lock.administer().watermark(&name()).await.unwrap(), expected);
     }
     // Frozen: other versions of lockkit read this format.
     let node = "/marks/x/p:cut%2Fover%watermark";
     assert_eq!(server().nodes("/marks/x").unwrap(), [node.to_owned(), format!("{node}/10")]);
     assert_eq!(lock.list("", None).await.unwrap().keys, []);
-    assert_eq!(lock.list_watermarks("cut/").await.unwrap(), [name()]);
-    assert!(lock.remove_watermark(&name()).await.unwrap());
-    assert!(!lock.remove_watermark(&name()).await.unwrap());
+    assert_eq!(lock.administer().list_watermarks("cut/").await.unwrap(), [name()]);
+    assert!(lock.administer().remove_watermark(&name()).await.unwrap());
+    assert!(!lock.administer().remove_watermark(&name()).await.unwrap());
     assert!(server().nodes("/marks/x").unwrap_or_default().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_has_several_pages_and_omits_locks_and_empty_nodes() {
     let lock = open(&format!("zk://{}/many-marks?{LONG_TIMEOUTS}", server().address()));
-    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+    assert_eq!(lock.administer().list_watermarks("").await.unwrap(), []);
     let names: Vec<_> = (0..110).map(|n| Key::new(format!("job@{n:03}")).unwrap()).collect();
     for name in names.iter().chain([&name()]) {
-        lock.raise_watermark(name, 1).await.unwrap();
+        lock.administer().raise_watermark(name, 1).await.unwrap();
     }
     assert!(server().create("/many-marks/lockkit:job%40empty%watermark", "").unwrap());
     let _held = must_acquire(&lock, "job@lock").await;
-    let mut listed = lock.list_watermarks("job@").await.unwrap();
+    let mut listed = lock.administer().list_watermarks("job@").await.unwrap();
     listed.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     assert_eq!(listed, names);
 }
@@ -51,10 +51,10 @@ async fn the_configured_acl_protects_a_watermark() {
     // The parent admits everyone, so only the ACL of the watermark can deny access.
     assert!(server().create("/private-marks", "").unwrap());
     let owner = open(&format!("zk://u:p@{address}/private-marks?acl=creator&{LONG_TIMEOUTS}"));
-    owner.raise_watermark(&name(), 0).await.unwrap();
+    owner.administer().raise_watermark(&name(), 0).await.unwrap();
     let other = open(&format!("zk://{address}/private-marks?{LONG_TIMEOUTS}"));
-    let read = other.watermark(&name()).await.unwrap_err();
-    for error in [read, other.raise_watermark(&name(), 0).await.unwrap_err()] {
+    let read = other.administer().watermark(&name()).await.unwrap_err();
+    for error in [read, other.administer().raise_watermark(&name(), 0).await.unwrap_err()] {
         assert!(matches!(error, Error::Permission(_)), "{error:?}");
     }
 }
@@ -67,13 +67,13 @@ async fn a_deposed_leader_returns_no_stale_watermark() {
     let leader = ensemble.leader().unwrap();
     let mut others: Vec<_> = ensemble.members().iter().map(Zookeeper::address).collect();
     let stale = client(&[others.remove(leader)], "ttl=10s&op_timeout=3s&connect_timeout=6s");
-    stale.raise_watermark(&name(), 1).await.unwrap();
+    stale.administer().raise_watermark(&name(), 1).await.unwrap();
 
     ensemble.depose(leader);
     let current = client(&others, LONG_TIMEOUTS);
     must_acquire(&current, "elected").await.release().await.unwrap();
-    current.raise_watermark(&name(), 2).await.unwrap();
-    let read = stale.watermark(&name()).await;
+    current.administer().raise_watermark(&name(), 2).await.unwrap();
+    let read = stale.administer().watermark(&name()).await;
     assert!(matches!(read, Err(Error::Unavailable(_))), "a stale watermark: {read:?}");
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::backend::url::Authority;
 use crate::migration::url::stores;
+use lockkit_core::LockExt;
 use lockkit_core::support::{Check, Finding, Status};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
@@ -26,7 +27,7 @@ pub(super) async fn check(
     let addresses = stores(url).into_iter().filter_map(url_addresses).flatten();
     let from_url = spawn_probes(addresses.collect());
     // If the member list is denied or unavailable, still report the servers in the URL.
-    let members = lock.members().await.unwrap_or_default();
+    let members = lock.administer().members().await.unwrap_or_default();
     let members: Vec<_> =
         members.into_iter().map(|m| (m.role, spawn_probes(m.addresses))).collect();
     let mut servers: Vec<_> =

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::Error;
 use crate::backend::{ClockSample, Server};
+use crate::{Error, LockExt};
 use lockkit_core::support::{Check, Finding, Status};
 
 use crate::cli::store::LockClient;
@@ -15,7 +15,7 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// work even if server information is denied or unavailable.
 pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec<Server> {
     let minimum = lock.core().capabilities().min_version;
-    let servers = match lock.servers().await {
+    let servers = match lock.administer().servers().await {
         Err(error) if !matches!(error, Error::Unsupported(_)) => {
             let cause = format!("the servers' settings could not be read ({})", error.reason());
             findings.push(Finding::new(Check::Settings, Status::NotChecked, cause));

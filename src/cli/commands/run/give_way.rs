@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::{
-    Acquire, Admin, Claim, Contender, Core, DistributedLock, Holder, Key, Request, Result,
-};
+use lockkit_core::{Acquire, Admin, Claim, Contender, Core, DistributedLock, Request};
 use tokio::time::sleep;
 
 use crate::cli::output::exit::Exit;
@@ -52,22 +50,6 @@ impl DistributedLock for SharedMode {
 
     fn acquire_with(&self, request: Request) -> Acquire {
         self.0.acquire_with(request.shared())
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.0.inspect(key).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.0.watermark(name).await
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        self.0.watermarks(names).await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.0.raise_watermark(name, value).await
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {

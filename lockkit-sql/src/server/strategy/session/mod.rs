@@ -257,7 +257,7 @@ impl LockStrategy for SessionStrategy {
         if let LockStatements::Advisory(sql) = &self.sql
             && let Err(error) = sql.check_key(&claim.key)
         {
-            return rejected(&error);
+            return rejected(claim, &error);
         }
         let pinger = self.pinger.clone();
         PingedContender::new(SessionContender::new(self, claim), pinger).into_contender()

@@ -24,6 +24,7 @@ mod server_work;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use lockkit_core::Baseline;
 use lockkit_measure::{ExclusionCheckers, Median, Round, Workload};
 
 use self::cpu_time::CpuTime;
@@ -221,7 +222,8 @@ async fn run_round(
 /// a change in machine load affects both sides of the cost ratio.
 async fn baseline_nanos(candidate: &Candidate, tasks: usize, time: Duration) -> crate::Result<f64> {
     let client = candidate.clients[0].clone();
-    let cycles = Workload::Uncontended { tasks }.on_baseline(time, move |_, key| client.bare(key));
+    let cycles = Workload::Uncontended { tasks }
+        .on_baseline(time, move |_, key| Baseline::of(&client, &key));
     match tokio::time::timeout(time + BASELINE_TIMEOUT, cycles).await {
         Ok(round) => Ok(round?.cycle()),
         Err(_) => Err(crate::Error::unavailable(format!(

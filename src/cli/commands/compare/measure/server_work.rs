@@ -3,6 +3,7 @@
 //! The counters are commands (Redis), log entries (etcd), requests (ZooKeeper), log bytes
 //! (PostgreSQL) and statements (MySQL and MariaDB).
 
+use lockkit_core::LockExt;
 use lockkit_measure::Median;
 
 use crate::cli::commands::compare::report::ServerWork;
@@ -45,7 +46,7 @@ impl OperationMeter {
 
     /// Returns the sum of all servers' counters.
     async fn read(&mut self, client: &LockClient) -> Option<u64> {
-        let servers = client.servers().await.ok()?;
+        let servers = client.administer().servers().await.ok()?;
         let counters: Vec<_> = servers.iter().filter_map(|server| server.work).collect();
         // The two stores of a migration may count different things.
         let is_common = |unit: &&str| counters.iter().all(|work| work.what == *unit);

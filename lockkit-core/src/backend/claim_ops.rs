@@ -1,15 +1,14 @@
 //! The per-claim operations that a backend implements.
+//!
+//! They are native `async fn` methods, which also keeps a backend quick to compile. `async_trait` adds
+//! lifetime bounds to each method, under which rustc cannot reuse its proofs that a type is `Send`.
 
 use std::future::ready;
 use std::time::Duration;
 
-use super::adapter::ClaimAdapter;
-use crate::backend::{
-    Attempt, Claim, Contender, Deadline, Renewal, Resumption, Watched, cannot_resume,
-};
-#[cfg(doc)]
-use crate::types::Error;
-use crate::types::{Released, Result, Stage, Token};
+use super::contender::Erased;
+use super::{Attempt, Claim, Contender, Deadline, Renewal, Resumption, Watched};
+use crate::types::{Error, Released, Result, Stage, Token};
 
 /// The backend operations for one [`Claim`]: attempt, renew and release.
 ///
@@ -109,7 +108,8 @@ pub trait ClaimOps: Send + Sized + 'static {
         deadline: Deadline,
     ) -> impl Future<Output = Result<Resumption>> + Send {
         let _ = (from, deadline);
-        ready(Err(cannot_resume()))
+        let message = "the backend declares `detach`, but does not implement `resume`";
+        ready(Err(Error::configuration(message)))
     }
 
     /// Reads whether an exclusive claim would be refused, and subscribes to the key's release. It must
@@ -129,6 +129,6 @@ pub trait ClaimOps: Send + Sized + 'static {
 
     /// Converts to the trait object that the engine calls.
     fn into_contender(self) -> Box<dyn Contender> {
-        Box::new(ClaimAdapter(self))
+        Box::new(Erased(self))
     }
 }

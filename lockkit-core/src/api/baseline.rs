@@ -4,14 +4,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::Core;
-use crate::backend::{Attempt, Contender};
+use super::{Core, DistributedLock};
+use crate::backend::{Attempt, Claim};
 use crate::runtime::{InFlight, PendingWork, background};
-use crate::types::{Error, Result, Stage};
+use crate::types::{Error, Key, Mode, Result, Stage};
 
 /// A baseline operation for benchmarks: one acquire and release using the store's raw commands,
-/// without waiting, renewal, notifications or events. Returned by
-/// [`DistributedLock::bare`](crate::DistributedLock::bare).
+/// without waiting, renewal, notifications or events.
 ///
 /// The future does not enforce a timeout.
 ///
@@ -20,7 +19,7 @@ use crate::types::{Error, Result, Stage};
 /// released. [`close`](crate::LockExt::close) waits for it.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Bare {
+pub struct Baseline {
     /// `None` after completion.
     request: Option<InFlight<()>>,
     started: bool,
@@ -28,8 +27,29 @@ pub struct Bare {
     op_timeout: Duration,
 }
 
-impl Bare {
-    /// Wraps `commands` for the client that owns `core`. Like the futures of a [`Contender`],
+impl Baseline {
+    /// Acquires and releases `key`, which must be uncontended, with the backend's
+    /// [own baseline](crate::AdminOps::baseline), or else with one attempt and one release.
+    ///
+    /// Call and poll it on the runtime that uses `lock`, because responses arrive on that runtime.
+    pub fn of(lock: &(impl DistributedLock + ?Sized), key: &Key) -> Self {
+        if let Some(baseline) = lock.admin().and_then(|admin| admin.baseline(key)) {
+            return baseline;
+        }
+
+        let core = lock.core();
+        let mut contender =
+            lock.contend(Claim::new(key.clone(), Mode::Exclusive, core.settings().ttl));
+        let deadline = core.deadline(core.op_timeout());
+        Self::new(core, async move {
+            match contender.attempt(Stage::Try, deadline.restarted()).await? {
+                Attempt::Granted { .. } => contender.release(deadline.restarted()).await.map(drop),
+                Attempt::Busy { .. } => Err(Self::busy()),
+            }
+        })
+    }
+
+    /// Wraps `commands` for the client that owns `core`. Like the futures of a [`Contender`](crate::Contender),
     /// `commands` runs in the context of the background runtime, whichever thread polls it.
     pub fn new(core: &Core, commands: impl Future<Output = Result<()>> + Send + 'static) -> Self {
         let runtime = background::get_or_start().map(drop);
@@ -42,25 +62,13 @@ impl Bare {
         Self { request: Some(request), started: false, cleanups, op_timeout }
     }
 
-    /// Uses one attempt and one release of `contender` as the baseline. This suits backends whose
-    /// contender sends little more than the raw commands.
-    pub fn of_contender(core: &Core, mut contender: Box<dyn Contender>) -> Self {
-        let timeout = core.op_timeout();
-        Self::new(core, async move {
-            match contender.attempt(Stage::Try, timeout).await? {
-                Attempt::Granted { .. } => contender.release(timeout).await.map(drop),
-                Attempt::Busy { .. } => Err(Self::busy()),
-            }
-        })
-    }
-
     /// Returns the error for a benchmark key that is already held.
     pub fn busy() -> Error {
         Error::unavailable("the baseline measurement failed: another client holds its key")
     }
 }
 
-impl Future for Bare {
+impl Future for Baseline {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
@@ -72,7 +80,7 @@ impl Future for Bare {
     }
 }
 
-impl Drop for Bare {
+impl Drop for Baseline {
     fn drop(&mut self) {
         if self.started
             && let Some(request) = self.request.take()

@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::Notify;
-
-use crate::api::{Core, DistributedLock};
-use crate::backend::{Admin, Attempt, Claim, Contender, Deadline, Renewal, Resumption};
-use crate::runtime::Scheduler;
-use crate::types::{
-    BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
-    Which,
+use lockkit_core::support::Mutex;
+use lockkit_core::testing::{now, sleep};
+use lockkit_core::{
+    Admin, Attempt, BootInstant, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock,
+    Error, Key, Released, Renewal, Result, Resumption, Stage, Token,
 };
-use crate::util::Mutex;
+use tokio::sync::Notify;
 
 /// A fault to inject into one request.
 #[derive(Debug, Clone)]
@@ -89,16 +86,16 @@ pub struct LogEntry {
 /// Wraps a backend to inject faults into its requests and log them.
 ///
 /// Delays and logged times follow the backend's clock, so they are simulated on a
-/// [`TestLock`](super::TestLock).
+/// [`TestLock`](lockkit_core::testing::TestLock).
 #[derive(Debug)]
 pub struct Faulty {
     inner: Arc<dyn DistributedLock>,
     script: Arc<Script>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Script {
-    scheduler: Scheduler,
+    core: Core,
     faults: Mutex<Faults>,
     log: Mutex<Vec<LogEntry>>,
     logged: Notify,
@@ -115,7 +112,14 @@ struct Faults {
 impl Faulty {
     /// Wraps `inner`, initially without faults.
     pub fn new(inner: Arc<dyn DistributedLock>) -> Arc<Self> {
-        let script = Script { scheduler: inner.core().scheduler().clone(), ..Script::default() };
+        let script = Script {
+            core: inner.core().clone(),
+            faults: Mutex::default(),
+            log: Mutex::default(),
+            logged: Notify::new(),
+            resume: Notify::new(),
+            late: Mutex::default(),
+        };
         Arc::new(Self { inner, script: Arc::new(script) })
     }
 
@@ -188,58 +192,13 @@ impl DistributedLock for Faulty {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let token = claim.token;
         let key = claim.key.clone();
-        let op_timeout = claim.op_timeout;
         let inner = self.inner.contend(claim);
-        let injector = Injector { token, key, op_timeout, script: Arc::clone(&self.script) };
-        Box::new(FaultyContender { inner, injector })
+        let injector = Injector { token, key, script: Arc::clone(&self.script) };
+        FaultyContender { inner, injector }.into_contender()
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         self.inner.admin()
-    }
-
-    async fn ping(&self) -> Result<()> {
-        self.inner.ping().await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.inner.inspect(key).await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        self.inner.list(prefix, from).await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        self.inner.servers().await
-    }
-
-    async fn members(&self) -> Result<Vec<Member>> {
-        self.inner.members().await
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        self.inner.force_release(key, which).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.inner.watermark(name).await
-    }
-
-    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        self.inner.watermarks(names).await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.inner.raise_watermark(name, value).await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        self.inner.remove_watermark(name).await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        self.inner.list_watermarks(prefix).await
     }
 
     async fn disconnect(&self) {
@@ -258,7 +217,6 @@ struct FaultyContender {
 struct Injector {
     token: Token,
     key: Key,
-    op_timeout: Duration,
     script: Arc<Script>,
 }
 
@@ -275,7 +233,7 @@ impl Script {
     fn begin(&self, token: Token, key: Key, op: Op) -> usize {
         let at = {
             let mut log = self.log.lock();
-            let begun = self.scheduler.now();
+            let begun = now(&self.core);
             log.push(LogEntry { token, key, op, begun, outcome: Outcome::Open });
             log.len() - 1
         };
@@ -291,7 +249,7 @@ impl Script {
     /// Acts like a dead connection, which the backend detects after `limit` if there is one.
     async fn hang(&self, limit: Option<Duration>) -> Result<()> {
         let Some(limit) = limit else { return std::future::pending().await };
-        self.scheduler.sleep_until(self.scheduler.now() + limit).await;
+        sleep(&self.core, limit).await;
         Err(Error::unavailable("injected: the request timed out"))
     }
 
@@ -306,7 +264,7 @@ impl Script {
                 Ok(())
             }
             Fault::Delay(time) => {
-                self.scheduler.sleep_until(self.scheduler.now() + *time).await;
+                sleep(&self.core, *time).await;
                 Ok(())
             }
             _ => Ok(()),
@@ -319,7 +277,7 @@ impl Script {
             Fault::LoseAnswer => Err(Error::unavailable("injected: the response was lost")),
             Fault::HangAfter => self.hang(limit).await,
             Fault::DelayAnswer(time) => {
-                self.scheduler.sleep_until(self.scheduler.now() + *time).await;
+                sleep(&self.core, *time).await;
                 Ok(())
             }
             _ => Ok(()),
@@ -332,17 +290,18 @@ impl Injector {
     async fn run<T>(
         &self,
         op: Op,
-        timeout: Duration,
+        deadline: Deadline,
         real: impl Future<Output = Result<T>>,
         succeeded: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
-        let deadline = Deadline::new(timeout, self.op_timeout);
-        let limit = match op {
-            Op::Attempt(Stage::Try) => None,
-            // The probe takes a moment too.
-            _ => Some(deadline.hedge_delay() + deadline.short_delay()),
+        // A backend probes the connection after the hedge delay, which takes a moment too. A try has no
+        // time for that.
+        let limit = if op == Op::Attempt(Stage::Try) {
+            None
+        } else {
+            Some(deadline.hedge_delay() + deadline.short_delay())
         };
         let result = async {
             self.script.before(&fault, limit).await?;
@@ -361,8 +320,11 @@ impl Injector {
     }
 }
 
-#[async_trait]
-impl Contender for FaultyContender {
+impl ClaimOps for FaultyContender {
+    fn claim(&self) -> &Claim {
+        self.inner.claim()
+    }
+
     fn late_effects(&self) -> Duration {
         self.injector.script.late.lock().unwrap_or_else(|| self.inner.late_effects())
     }
@@ -371,34 +333,38 @@ impl Contender for FaultyContender {
         self.inner.expect_grant();
     }
 
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         let granted = |response: &Attempt| matches!(response, Attempt::Granted { .. });
         self.injector
-            .run(Op::Attempt(stage), timeout, self.inner.attempt(stage, timeout), granted)
+            .run(Op::Attempt(stage), deadline, self.inner.attempt(stage, deadline), granted)
             .await
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let extended = |response: &Renewal| matches!(response, Renewal::Extended(_));
-        self.injector.run(Op::Renew, timeout, self.inner.renew(timeout), extended).await
+        self.injector.run(Op::Renew, deadline, self.inner.renew(deadline), extended).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         let freed = |response: &Released| *response == Released::Freed;
-        self.injector.run(Op::Release, timeout, self.inner.release(timeout), freed).await
+        self.injector.run(Op::Release, deadline, self.inner.release(deadline), freed).await
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
         let kept = |response: &Option<Released>| *response == Some(Released::Freed);
-        self.injector.run(Op::Linger, timeout, self.inner.linger(remaining, timeout), kept).await
+        self.injector.run(Op::Linger, deadline, self.inner.linger(remaining, deadline), kept).await
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
         self.inner.stored_tokens()
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let resumed = |response: &Resumption| matches!(response, Resumption::Resumed { .. });
-        self.injector.run(Op::Resume, timeout, self.inner.resume(from, timeout), resumed).await
+        self.injector.run(Op::Resume, deadline, self.inner.resume(from, deadline), resumed).await
     }
 }

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use lockkit_core::Priority::{Acquire, Poll, Release};
 use lockkit_core::{
-    AdminOps, Attempt, Claim, ClaimOps, Deadline, DistributedLock, Error, Key, Memory, Mode,
-    Priority, Released, Renewal, Result, Resumption, Stage, Token, Watched, Which,
+    Admin, AdminOps, Attempt, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock, Error,
+    Key, LockExt, Memory, Mode, Priority, Released, Renewal, Result, Resumption, Stage, Token,
+    Watched, Which,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const OP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports the priority of each operation, and then fails it.
+#[derive(Debug)]
 struct Reporter {
     claim: Claim,
     priorities: Sender<Priority>,
@@ -77,17 +79,37 @@ impl AdminOps for Reporter {
     }
 }
 
+#[derive(Debug)]
+struct Client {
+    core: Core,
+    admin: Arc<Reporter>,
+}
+
+impl DistributedLock for Client {
+    fn core(&self) -> &Core {
+        &self.core
+    }
+
+    fn contend(&self, _: Claim) -> Box<dyn Contender> {
+        unreachable!("no key is acquired")
+    }
+
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(Arc::clone(&self.admin).into_admin(&self.core))
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_requests_of_a_holder_come_before_acquires() {
     let (sender, priorities) = channel();
     let mut contender = Reporter::new(sender).into_contender();
 
-    contender.renew(TIMEOUT).await.unwrap_err();
-    contender.release(TIMEOUT).await.unwrap_err();
-    contender.linger(Duration::from_secs(1), TIMEOUT).await.unwrap_err();
-    contender.resume(&[], TIMEOUT).await.unwrap_err();
-    contender.attempt(Stage::First, TIMEOUT).await.unwrap_err();
-    contender.watch(TIMEOUT).await.unwrap_err();
+    contender.renew(Deadline::after(TIMEOUT)).await.unwrap_err();
+    contender.release(Deadline::after(TIMEOUT)).await.unwrap_err();
+    contender.linger(Duration::from_secs(1), Deadline::after(TIMEOUT)).await.unwrap_err();
+    contender.resume(&[], Deadline::after(TIMEOUT)).await.unwrap_err();
+    contender.attempt(Stage::First, Deadline::after(TIMEOUT)).await.unwrap_err();
+    contender.watch(Deadline::after(TIMEOUT)).await.unwrap_err();
 
     let priorities: Vec<_> = priorities.try_iter().collect();
     assert_eq!(priorities, [Priority::Renewal, Release, Release, Release, Acquire, Poll]);
@@ -96,12 +118,13 @@ async fn the_requests_of_a_holder_come_before_acquires() {
 #[tokio::test(start_paused = true)]
 async fn administrative_writes_come_before_reads() {
     let (sender, priorities) = channel();
-    let admin = Arc::new(Reporter::new(sender)).into_admin(Memory::new().core());
-    let key = Key::new("k").unwrap();
+    let client =
+        Client { core: Memory::new().core().clone(), admin: Arc::new(Reporter::new(sender)) };
+    let administer = || client.administer().until(Deadline::after(TIMEOUT));
 
-    admin.force_release(&key, Which::Whoever, TIMEOUT).await.unwrap_err();
-    admin.remove_watermark(&key, TIMEOUT).await.unwrap_err();
-    admin.ping(TIMEOUT).await.unwrap_err();
+    administer().force_release("k", Which::Whoever).await.unwrap_err();
+    administer().remove_watermark("k").await.unwrap_err();
+    administer().ping().await.unwrap_err();
 
     assert_eq!(priorities.try_iter().collect::<Vec<_>>(), [Release, Release, Acquire]);
 }

@@ -1,0 +1,8 @@
+//! The operations that do not belong to a claim: what backends implement, and how it is called.
+
+mod administrator;
+mod call;
+mod ops;
+
+pub use self::administrator::Administrator;
+pub use self::ops::{Admin, AdminOps};
