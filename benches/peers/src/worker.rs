@@ -134,7 +134,8 @@ async fn run_workload(
         all.waits.extend(sample.waits);
     }
     let faults = witnesses.faults();
-    (all.overlaps, all.disorders) = (faults.overlaps, faults.disorders);
+    all.overlaps = faults.overlaps;
+    all.disorders = faults.disorders;
     all.seconds = since.elapsed().as_secs_f64();
     all
 }

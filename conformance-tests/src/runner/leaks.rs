@@ -50,7 +50,8 @@ impl ResourceCounts {
             tokio::time::sleep(Duration::from_millis(8)).await;
             let now = Self::now();
             if now != last {
-                (last, since) = (now, Instant::now());
+                last = now;
+                since = Instant::now();
             }
         }
         last

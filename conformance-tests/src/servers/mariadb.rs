@@ -163,7 +163,8 @@ impl MariaDbBuilder {
         let mut clock = None;
         if self.own_clock {
             let (with_clock, fake_clock) = WallClock::attach(launch)?;
-            (launch, clock) = (with_clock, Some(fake_clock));
+            launch = with_clock;
+            clock = Some(fake_clock);
         }
         let admin = Admin { socket };
         let ready = admin.clone();

@@ -147,7 +147,8 @@ impl PostgresBuilder {
         let mut clock = None;
         if self.own_clock {
             let (with_clock, fake_clock) = WallClock::attach(launch)?;
-            (launch, clock) = (with_clock, Some(fake_clock));
+            launch = with_clock;
+            clock = Some(fake_clock);
         }
         let admin = Admin { directory: launch.data(), port };
         let ready = admin.clone();

@@ -206,7 +206,8 @@ impl State {
     fn unpack_lease(&mut self, lease: Lease) -> LeaseTimes {
         let times = lease.times();
         // A renewal can move the claim to another session.
-        (self.membership, self.session) = (None, lease.shared);
+        self.membership = None;
+        self.session = lease.shared;
         times
     }
 }

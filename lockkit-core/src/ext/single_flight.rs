@@ -227,7 +227,8 @@ impl Flight {
             Some(timeout) => self.request.clone().timeout(timeout.saturating_sub(waited)),
             None => self.request.clone().wait_forever(),
         };
-        (self.contending, self.has_had_turn) = (Some(lock.acquire_with(request)), true);
+        self.contending = Some(lock.acquire_with(request));
+        self.has_had_turn = true;
     }
 
     /// The error of a call that timed out before its turn.

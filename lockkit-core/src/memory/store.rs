@@ -137,8 +137,9 @@ impl Store {
                 && held.mode == claim.mode
                 && held.expires > now
         })?;
-        (held.token, held.label, held.expires) =
-            (claim.token, claim.label.clone(), now + claim.ttl);
+        held.token = claim.token;
+        held.label = claim.label.clone();
+        held.expires = now + claim.ttl;
         let fence = held.fence;
         // The new TTL may be shorter.
         entry.notify_waiters();

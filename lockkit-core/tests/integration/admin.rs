@@ -81,8 +81,8 @@ impl Client {
     fn new(store: Store, configure: impl FnOnce(&mut Capabilities, &mut Settings)) -> Self {
         let mut capabilities = Memory::new().core().capabilities().clone();
         let mut settings = Settings::default();
-        (settings.ttl, settings.op_timeout) =
-            (Duration::from_secs(600), Some(Duration::from_secs(60)));
+        settings.ttl = Duration::from_secs(600);
+        settings.op_timeout = Some(Duration::from_secs(60));
         configure(&mut capabilities, &mut settings);
         Self(Core::new(capabilities, settings), Arc::new(store))
     }
@@ -154,7 +154,8 @@ async fn a_failure_just_before_the_timeout_is_not_repeated() {
 #[tokio::test]
 async fn invalid_calls_do_not_reach_the_backend() {
     let client = Client::new(Store::default(), |capabilities, _| {
-        (capabilities.inspection, capabilities.fencing) = (false, Fencing::None);
+        capabilities.inspection = false;
+        capabilities.fencing = Fencing::None;
     });
     let key = key("k");
     assert!(matches!(client.inspect(&key).await, Err(Error::Unsupported(_))));

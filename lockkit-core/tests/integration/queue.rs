@@ -9,8 +9,8 @@ use conformance_tests::eventually;
 use conformance_tests::faulty::{Fault, Op};
 use lockkit_core::testing::{TestLock, core_on_clock_of, now};
 use lockkit_core::{
-    Attempt, Bell, Claim, ClaimOps, Contender, Deadline, DistributedLock, Lease, LockExt, Released,
-    Renewal, Request, Result, Settings, Stage,
+    Attempt, Bell, Claim, ClaimOps, Deadline, DistributedLock, Lease, LockExt, Released, Renewal,
+    Request, Result, Settings, Stage,
 };
 use tokio::sync::Notify;
 

@@ -98,7 +98,8 @@ impl ClaimTxns {
 
     /// Uses the key of another claim from now on, with this value.
     pub(crate) fn adopt(&mut self, key: &[u8], value: Vec<u8>) {
-        (self.own_key, self.value) = (key.to_vec(), value);
+        self.own_key = key.to_vec();
+        self.value = value;
     }
 
     /// Atomically joins the queue and reads the predecessors. If the claim's key already exists, it

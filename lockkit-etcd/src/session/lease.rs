@@ -152,7 +152,8 @@ impl ServerLease {
                     // The keep-alive task has to send a new keep-alive.
                     self.changed.notify_one();
                 }
-                (state.sent, state.shortfall) = (state.confirmed, Duration::ZERO);
+                state.sent = state.confirmed;
+                state.shortfall = Duration::ZERO;
             } else {
                 state.confirmed = state.confirmed.max(state.restarted().min(quorum.sent));
             }
@@ -214,7 +215,8 @@ impl ServerLease {
     /// Retires the lease and lets it expire, together with the key of a dropped claim.
     pub(crate) fn abandon(&self) {
         let mut state = self.state();
-        (state.abandoned, state.extendable_until) = (true, Some(BootInstant::now()));
+        state.abandoned = true;
+        state.extendable_until = Some(BootInstant::now());
         drop(state);
         self.advance_to(Status::Retired);
     }
@@ -295,7 +297,8 @@ impl ServerLease {
         }
         let mut state = self.state();
         if keep_alive.sent >= state.sent {
-            (state.sent, state.term) = (keep_alive.sent, keep_alive.term);
+            state.sent = keep_alive.sent;
+            state.term = keep_alive.term;
             state.shortfall = shortfall;
         }
         state.last_error = None;

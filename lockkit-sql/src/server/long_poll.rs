@@ -212,7 +212,8 @@ impl Reconnect for &Poller {
                 uncommitted_since = None;
             }
             if !changed.is_empty() {
-                (notified, notified_at) = (changed, Instant::now());
+                notified = changed;
+                notified_at = Instant::now();
             }
         }
     }

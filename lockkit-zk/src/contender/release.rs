@@ -59,7 +59,8 @@ impl ZkContender {
         }
         if self.in_doubt.is_some() || self.late_create_possible {
             deleted |= nodes::delete_claim_nodes(session, &self.paths).await?;
-            (self.in_doubt, self.late_create_possible) = (None, false);
+            self.in_doubt = None;
+            self.late_create_possible = false;
         }
         self.reservation = None;
         self.store.containers.record_use(session, &self.paths.lock, self.lock_czxid.take());

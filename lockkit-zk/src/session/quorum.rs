@@ -98,7 +98,8 @@ impl Connection {
     /// Records the result of the latest write, and discards what cannot be reused.
     fn refresh(&mut self) {
         if has_changed(&mut self.states) {
-            (self.session_id, self.latest) = (None, None);
+            self.session_id = None;
+            self.latest = None;
         }
         match self.latest.as_ref().and_then(|(_, write)| write.peek()) {
             Some(Ok(Proof { session_id: Some(id), .. })) => self.session_id = Some(*id),

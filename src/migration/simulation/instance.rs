@@ -30,7 +30,8 @@ impl History {
             }
         };
         self.violation = self.violation.take().or(violation);
-        (self.holder, self.last_fence) = (Some((token, deadline)), fence);
+        self.holder = Some((token, deadline));
+        self.last_fence = fence;
         self.grants += 1;
     }
 }

@@ -67,7 +67,8 @@ impl Store {
 
     pub(super) fn client(&self, fence_offset: FenceOffset) -> Arc<dyn DistributedLock> {
         let mut capabilities = Capabilities::new("model", Consistency::Cp(""), LeaseKind::Expires);
-        (capabilities.fencing, capabilities.fair) = (Fencing::Strict, self.fair);
+        capabilities.fencing = Fencing::Strict;
+        capabilities.fair = self.fair;
         let mut settings = Settings::default();
         settings.fence_offset = fence_offset;
         Arc::new(Client(Core::new(capabilities, settings), self.clone()))

@@ -144,7 +144,8 @@ impl ZookeeperBuilder {
         let mut clock = None;
         if self.own_clock {
             let (with_clock, fake_clock) = WallClock::attach(launch)?;
-            (launch, clock) = (with_clock, Some(fake_clock));
+            launch = with_clock;
+            clock = Some(fake_clock);
         }
         let tls_files = certificates.clone();
         let process = Process::start(launch, move || {

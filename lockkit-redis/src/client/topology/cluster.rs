@@ -164,7 +164,8 @@ impl Cluster {
         }
         let (result, refresh) = watch::channel(None);
         let refresh_started = Instant::now();
-        (state.refresh_started, state.refresh) = (Some(refresh_started), Some(refresh.clone()));
+        state.refresh_started = Some(refresh_started);
+        state.refresh = Some(refresh.clone());
         let nodes = self.refresh_candidates(state, first);
         let epoch = state.epoch;
         let limit = self.connector.timeout();
@@ -214,7 +215,8 @@ impl Cluster {
             .map(|member| (member.node.address().clone(), Member { has_slots: false, ..member }))
             .collect();
         state.owners.fill(UNASSIGNED);
-        (state.epoch, state.map_requested_at) = (map.epoch, Some(refresh_started));
+        state.epoch = map.epoch;
+        state.map_requested_at = Some(refresh_started);
         for (first, last, address) in map.ranges {
             let index = state.position(&address).unwrap_or_else(|| {
                 let member = old.remove(&address).unwrap_or_else(|| self.new_member(&address));

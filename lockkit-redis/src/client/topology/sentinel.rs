@@ -160,7 +160,8 @@ impl Sentinels {
         state.suspicions += 1;
         if state.candidate.is_some() {
             // Abort the verification, because this failover may have replaced the candidate.
-            (state.discovery, state.round) = (None, AbortOnDrop::default());
+            state.discovery = None;
+            state.round = AbortOnDrop::default();
         }
         drop(state);
         self.refresh_again();
@@ -193,7 +194,8 @@ impl Sentinels {
 
     fn finish_round(self: &Arc<Self>, suspicions: u64) {
         let mut state = self.state.lock();
-        (state.resolved_suspicions, state.discovery) = (suspicions, None);
+        state.resolved_suspicions = suspicions;
+        state.discovery = None;
         if std::mem::take(&mut state.rerun) {
             self.start_round(&mut state);
         }

@@ -359,7 +359,8 @@ impl ClaimOps for RedlockContender {
             if votes.has_quorum() {
                 // `lockkit-core` checks that the lease is still valid. The safety margin that it
                 // subtracts serves as Redlock's allowance for clock drift.
-                (self.subscription, self.try_failed) = (None, false);
+                self.subscription = None;
+                self.try_failed = false;
                 let lease = Lease::new(round.sent, self.claim.ttl);
                 return Ok(Attempt::Granted { fence: None, lease });
             }

@@ -284,7 +284,8 @@ impl QuorumState {
     /// instance index. `final_round` means that neither a retry nor a call to `end` will follow.
     pub(super) fn fail_round(&self, final_round: bool) -> Vec<(usize, Cleanup)> {
         let mut state = self.state.lock();
-        (state.last_failed_round, state.final_round) = (state.round, final_round);
+        state.last_failed_round = state.round;
+        state.final_round = final_round;
         let mode = self.mode;
         let instances = state.instances.iter_mut().enumerate();
         let cleanups = instances
@@ -359,7 +360,8 @@ impl QuorumState {
             instance.release = Release::Done { freed: freed && ended.is_some() };
             instance.granted = false;
         }
-        (instance.last_error, instance.release_rejected) = (None, false);
+        instance.last_error = None;
+        instance.release_rejected = false;
         let cleanup = ended.and_then(|ended| instance.end(self.mode, ended));
         drop(state);
         self.changed.notify_waiters();

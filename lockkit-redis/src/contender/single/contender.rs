@@ -411,7 +411,9 @@ impl SingleContender {
             return Err(Error::unavailable(text).with_source(error));
         }
         self.retired_tokens.push(std::mem::replace(&mut self.claim.token, Token::new()));
-        (self.rollback_in_doubt, self.needs_full_release, self.attempted) = (false, false, false);
+        self.rollback_in_doubt = false;
+        self.needs_full_release = false;
+        self.attempted = false;
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Data, Disconnect, Framing, MariaDb, PgBouncer, Postgres, Proxy};
 use lockkit_core::support::{Check, Status};
-use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Request};
+use lockkit_core::{Error, Guard, LockExt, LossReason, Request};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;

@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn cpu_contention_is_not_a_regression() {
         let mut comparison = comparison((2.0, 0.1), (4.0, 0.2));
-        (comparison.before.stretch, comparison.now.stretch) = (Some(2.0), Some(1.5));
+        comparison.before.stretch = Some(2.0);
+        comparison.now.stretch = Some(1.5);
         assert!(comparison.exceeds(0.25));
         comparison.now.stretch = Some(3.5);
         assert!(!comparison.exceeds(0.25));

@@ -37,7 +37,8 @@ pub(super) async fn check(
         let mut known = false;
         for server in &mut servers {
             if server.in_url && probes.iter().any(|probe| probe.is_same_server(&server.probes[0])) {
-                (server.description, known) = (Some(description.clone()), true);
+                server.description = Some(description.clone());
+                known = true;
                 server.aliases.extend(probes.iter().map(|probe| probe.address.clone()));
             }
         }

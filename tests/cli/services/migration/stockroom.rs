@@ -54,7 +54,8 @@ impl Ledger {
         if is_read && is_valid {
             self.overlaps += u64::from(self.open_sale.is_some_and(|(_, until)| now < until));
             self.tokens_out_of_order += u64::from(fence <= self.last_grant);
-            (self.last_grant, self.open_sale) = (fence, Some((connection, deadline)));
+            self.last_grant = fence;
+            self.open_sale = Some((connection, deadline));
         }
         if fence < self.highest_fence {
             *if is_valid { &mut self.valid_rejected } else { &mut self.stale_rejected } += 1;

@@ -94,7 +94,8 @@ fn a_clean_run_states_its_sample_size_and_the_limits_of_the_backend() {
 fn a_check_that_did_not_run_is_not_reported_as_passed() {
     let mut report = golden();
     let service = &mut report.services[0];
-    (service.workloads.contended, service.workloads.crash) = (None, None);
+    service.workloads.contended = None;
+    service.workloads.crash = None;
     service.capabilities.fence = "none".to_owned();
     let pages = pages(&report, &[]);
     assert_in_order(&pages, &["not tested", "no fencing tokens"]);
@@ -243,7 +244,9 @@ fn the_summary_names_the_fault_behind_each_result() {
     let rows = rows(vec![
         tested("pause", |seen| (seen.stale_writes, seen.stale_writes_rejected) = (2, 2)),
         tested("failover", |seen| {
-            (seen.two_holders_ms, seen.stale_writes, seen.longest_gap_ms) = (1200, 3, 5000);
+            seen.two_holders_ms = 1200;
+            seen.stale_writes = 3;
+            seen.longest_gap_ms = 5000;
             seen.notified_first = Some(false);
             seen.errors.insert("lost".to_owned(), 4);
         }),
@@ -356,7 +359,8 @@ fn names_and_the_texts_of_servers_are_escaped() {
     let hostile = "\u{1b}\u{202e}\n<b>\"a|b\" \\<i> [x](y) **z `";
     let trials = vec![
         tested(hostile, |seen| {
-            (seen.two_holders_ms, seen.caveat) = (1, Some(hostile.to_owned()));
+            seen.two_holders_ms = 1;
+            seen.caveat = Some(hostile.to_owned());
             seen.errors.insert(hostile.to_owned(), 1);
         }),
         not_tested("reset", &format!("`|<b>` {hostile}`")),
