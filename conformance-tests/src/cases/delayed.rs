@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{assert_excludes, join, must_acquire, release};
-use crate::fixture::contender::{REQUEST_TIMEOUT, contend, expect_grant};
+use crate::fixture::contender::{REQUEST_TIMEOUT, contend, expect_grant, send_release};
 use crate::fixture::context::{Client, Test, close};
 use crate::fixture::network::Network;
 use crate::fixture::simulated::now;
@@ -97,6 +97,16 @@ async fn delay_each_request(t: &Test, operation: Operation) {
     trials.join_all().await;
 }
 
+/// Opens the connections and sessions, whose requests would otherwise count as the operation's. Unlike
+/// [`Test::warm_up`], this tolerates a stall that outlasts the short TTL.
+async fn warm_up(t: &Test, client: &Client) {
+    for _ in 0..2 {
+        let mut claim = contend(client, t.short_request(&t.key("first")));
+        expect_grant(&mut claim, Stage::First).await;
+        send_release(&mut claim).await;
+    }
+}
+
 /// One call of an operation, with its own key and client.
 struct Trial {
     key: String,
@@ -112,7 +122,7 @@ impl Trial {
     async fn start(t: &Test, operation: Operation) -> Self {
         let key = t.key("a");
         let (client, network) = t.proxied_client().await;
-        t.warm_up(&client, t.short_ttl()).await;
+        warm_up(t, &client).await;
 
         let mut claim = contend(&client, t.short_request(&key));
         let mut lease_end = None;
