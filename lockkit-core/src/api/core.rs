@@ -136,8 +136,8 @@ impl Core {
     /// Backends call it within a tokio runtime, each time they connect.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the provider fails or exceeds `connect_timeout`, and has never
-    /// succeeded.
+    /// [`Error::Unavailable`](crate::Error::Unavailable) if the provider fails or exceeds
+    /// `connect_timeout`, and has never succeeded.
     ///
     /// # Cancel safety
     /// Cancel-safe. The provider's call continues in the background.

@@ -49,4 +49,4 @@ pub use self::settings::Settings;
 pub use self::shared_lease::SharedLease;
 pub(crate) use self::shared_lease::{LossListener, Membership};
 pub use self::wake::{Bell, Wake};
-pub use self::watermark::check_watermark;
+pub(crate) use self::watermark::check_watermark;

@@ -7,7 +7,7 @@ use crate::types::{Error, Result};
 ///
 /// # Errors
 /// [`Error::Configuration`] if `value` exceeds `i64::MAX`.
-pub fn check_watermark(value: u64) -> Result<i64> {
+pub(crate) fn check_watermark(value: u64) -> Result<i64> {
     i64::try_from(value).map_err(|_| {
         Error::configuration(format!("the watermark {value} exceeds the maximum of {}", i64::MAX))
     })

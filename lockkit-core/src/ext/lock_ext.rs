@@ -343,6 +343,7 @@ pub trait LockExt: DistributedLock {
     ///
     /// # Errors
     /// Same as [`watermark`](crate::Administrator::watermark).
+    /// Also [`Error::Configuration`] if `key` is invalid.
     ///
     /// # Cancel safety
     /// Cancel-safe.
@@ -397,6 +398,7 @@ pub trait LockExt: DistributedLock {
     ///
     /// # Errors
     /// Same as [`remove_watermark`](crate::Administrator::remove_watermark).
+    /// Also [`Error::Configuration`] if `key` is invalid.
     ///
     /// # Cancel safety
     /// If cancelled after the first poll, part of the record may be deleted. It is safe to repeat.

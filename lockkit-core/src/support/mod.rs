@@ -39,8 +39,8 @@ pub use crate::api::{GracePeriod, SHORT_GRACE_PERIOD, record_fence_offset, sched
 pub use crate::backend::{
     BackendError, Batch, BatchKind, Batched, BatchedBy, Batcher, ClaimPool, ConnectionSlot,
     Disconnect, ErrorClass, Identity, Incarnation, Listener, Liveness, OnDemand, Outcome, Pending,
-    Reconnect, RenewalBatcher, RenewalOps, Sighting, Survives, check_watermark, keep_connected,
-    race, rejected, step_by_step,
+    Reconnect, RenewalBatcher, RenewalOps, Sighting, Survives, keep_connected, race, rejected,
+    step_by_step,
 };
 pub use crate::driver::QueuedRequest;
 pub use crate::ext::job::JobRun;
