@@ -296,9 +296,10 @@ impl Injector {
     ) -> Result<T> {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
-        // A backend probes the connection after the hedge delay, which takes a moment too. A try has no
-        // time for that.
-        let limit = if op == Op::Attempt(Stage::Try) {
+        // A backend probes the connection after the hedge delay, which takes a moment too. A try that
+        // has only `op_timeout` has no time for that.
+        let is_short = deadline.timeout() <= deadline.op_timeout();
+        let limit = if op == Op::Attempt(Stage::Try) && is_short {
             None
         } else {
             Some(deadline.hedge_delay() + deadline.short_delay())

@@ -59,8 +59,8 @@ async fn an_in_doubt_waiter_retries_out_of_turn() {
         .await
         .expect("the in-doubt waiter should retry")
         .unwrap();
-    // The attempt is cancelled at 900 ms, and retried after 100 to 150 ms.
-    assert!((MS(1000)..=MS(1050)).contains(&fixture.elapsed()), "{:?}", fixture.elapsed());
+    // The backend detects the dead connection at 1000 ms. The attempt is retried after 100 to 150 ms.
+    assert!((MS(1100)..=MS(1150)).contains(&fixture.elapsed()), "{:?}", fixture.elapsed());
     granted.release().await.unwrap();
     first.await.unwrap().release().await.unwrap();
     fixture.assert_clean().await;
