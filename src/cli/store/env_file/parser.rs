@@ -50,7 +50,9 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
 
         let (left, rest) = line.split_once('=').unwrap_or((line, ""));
         let start = line_end - rest.trim_start().len();
-        if let Some(inside) = quoted(&text[start..]) {
+        if start < line_end
+            && let Some(inside) = quoted(&text[start..])
+        {
             value_end = value_end.max(start + inside.len());
         }
 
