@@ -77,7 +77,7 @@ mod other_formats {
     #[test]
     fn the_url_of_a_backend_keeps_that_backends_error() {
         for text in ["REDIS://h?tll=5s", "redis+unix:/a?tll=5s", "sqlite:a.db?tll=5s"] {
-            assert_refused(text, &["did you mean `ttl`?"]);
+            assert_refused(text, &["has no parameter `tll`"]);
         }
     }
 
