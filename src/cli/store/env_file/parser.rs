@@ -41,10 +41,13 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
     for (line, number) in text.split_inclusive('\n').zip(1..) {
         let is_in_value = line_end < value_end;
         line_end += line.len();
-        if line.trim_end().ends_with(" \\") || line.trim_end().ends_with("\t\\") {
+        let is_comment = line.trim_start().starts_with(['#', ';']);
+        let is_continued = line.trim_end().ends_with(" \\") || line.trim_end().ends_with("\t\\");
+        // A comment can be a part of a continued value, but cannot begin one.
+        if is_continued && (is_in_value || !is_comment) {
             value_end = value_end.max(line_end + 1);
         }
-        if line.trim_start().starts_with(['#', ';']) {
+        if is_comment {
             continue;
         }
 

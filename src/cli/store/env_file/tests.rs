@@ -58,6 +58,7 @@ fn other_lines_are_skipped() {
         "OLD_LOCKKIT_URL=b",
         "COMMAND=env LOCKKIT_URL=b job",
         "K=\"a b\nc\"",
+        "# docker run \\",
         "K=\"\nYWJ=\n\"",
         "K=-a \\\n  -b",
         // In Docker's files, quotes and backslashes are ordinary characters.
