@@ -4,8 +4,6 @@
 //! unconditionally in a later one. They delay each request of the operation in turn. The proxy holds
 //! all of the client's traffic from then on, so a copy on another connection is delayed too.
 
-use std::time::Duration;
-
 use lockkit_core::{BootInstant, Contender, Deadline, Stage};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -27,9 +25,6 @@ case_group! { "delayed";
 
 /// Ends the case if an operation polls the store, and so always has another request.
 const MAX_TRIALS: usize = 12;
-
-/// Longer than the rival's wait, so that the operation continues after its delay.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn acquire_does_not_affect_a_rival(t: Test) {
     delay_each_request(&t, Operation::Acquire).await;
@@ -59,13 +54,19 @@ enum Operation {
 impl Operation {
     /// Any result is allowed. The lease log reports a grant that overlaps the rival's.
     async fn run(self, mut claim: Box<dyn Contender>) -> Box<dyn Contender> {
-        let timeout = stretched(OPERATION_TIMEOUT);
-        match self {
+        let deadline = Deadline::after(stretched(REQUEST_TIMEOUT));
+        let has_failed = match self {
             Self::Acquire | Self::RepeatedAcquire => {
-                let _ = claim.attempt(Stage::First, Deadline::after(timeout)).await;
+                claim.attempt(Stage::First, deadline).await.is_err()
             }
-            Self::Renewal => drop(claim.renew(Deadline::after(timeout)).await),
-            Self::Release => drop(claim.release(Deadline::after(timeout)).await),
+            Self::Renewal => claim.renew(deadline).await.is_err(),
+            Self::Release => claim.release(deadline).await.is_err(),
+        };
+
+        // A migration reaches its old store without a proxy, so a session there keeps the claim until
+        // it is released. `lockkit-core` also cleans up after an unknown outcome.
+        if has_failed {
+            let _ = claim.release(Deadline::after(REQUEST_TIMEOUT)).await;
         }
         claim
     }
