@@ -35,8 +35,12 @@ async fn check_failing_new_store(url: &str, fail: impl AsyncFnOnce(), recover: i
     let before = attempts();
     fail().await;
     for _ in 0..3 {
-        let request =
-            patient().op_timeout(Duration::from_millis(200)).attempts(2.try_into().unwrap());
+        // An attempt waits for the new store until this timeout. The outage must stay shorter than the
+        // TTL, or the client stops cleaning up before the proxy delivers its first attempt.
+        let request = Request::new("k")
+            .timeout(Duration::from_secs(1))
+            .op_timeout(Duration::from_millis(200))
+            .attempts(2.try_into().unwrap());
         migration.acquire(request).await.unwrap_err();
         fence(&alone).await;
     }
