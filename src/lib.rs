@@ -161,6 +161,7 @@ pub mod prelude {
 /// Utilities for testing code that uses locks.
 #[cfg(feature = "testing")]
 pub mod testing {
+    pub use lockkit_core::Clock;
     pub use lockkit_core::testing::TestLock;
 }
 

@@ -17,7 +17,7 @@
 // Each line imports only from the lines below it:
 //
 //   support   building blocks for backends: TLS, and exports of the lines below
-//   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
+//   blocking, tower, memory, testing   adapters, the in-memory backend, test hooks
 //   fencing   the statements with which a resource checks fencing tokens
 //   ext       `LockExt` and its recipes
 //   api       `DistributedLock`, `Core`, futures, guards, `AdminOps`

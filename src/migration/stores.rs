@@ -54,7 +54,12 @@ impl Stores {
     }
 
     fn administer(&self, deadline: Deadline) -> [Administrator<'_>; 2] {
-        self.clients.each_ref().map(|client| client.administer().until(deadline))
+        let stores = self.clients.each_ref().map(LockExt::administer);
+        // A caller that has asked for no more time gets each store's default, which waits for a slow one.
+        if deadline.timeout() <= deadline.op_timeout() {
+            return stores;
+        }
+        stores.map(|store| store.until(deadline))
     }
 
     pub(super) fn client(&self, side: Side) -> &Arc<dyn DistributedLock> {

@@ -1,4 +1,4 @@
-//! The baseline operation (`DistributedLock::bare`) that benchmarks compare locks against.
+//! The baseline operation (`Baseline::of`) that benchmarks compare locks against.
 
 use std::time::Duration;
 

@@ -21,7 +21,8 @@ case_group! { "list";
 
 /// Returns the sorted keys of all pages.
 async fn list_keys(client: &Client, prefix: &str) -> Vec<String> {
-    let (mut names, mut cursor): (Vec<String>, Option<Cursor>) = Default::default();
+    let mut names: Vec<String> = Vec::new();
+    let mut cursor: Option<Cursor> = None;
     loop {
         let page = client.list(prefix, cursor.as_ref()).await.expect("list failed");
         let returned: Vec<_> = page.keys.iter().map(|key| key.as_str().to_owned()).collect();

@@ -37,7 +37,11 @@ impl Launch {
     pub fn new(program: Program) -> Result<Self> {
         let directory = scratch::directory("server")?;
         std::fs::create_dir(directory.path().join("data"))?;
-        let (args, variables, preloaded, files, sockets) = Default::default();
+        let args = Default::default();
+        let variables = Default::default();
+        let preloaded = Default::default();
+        let files = Default::default();
+        let sockets = Default::default();
         let template = None;
         let account = None;
         Ok(Self {

@@ -152,6 +152,33 @@ async fn a_failure_just_before_the_timeout_is_not_repeated() {
 }
 
 #[tokio::test]
+async fn a_slow_store_gets_more_time_unless_the_caller_has_a_deadline() {
+    for (deadline, expected_requests) in [(None, 2), (Some(Deadline::after(TIMEOUT)), 1)] {
+        let client = Client::new(Store::default(), |_, settings| {
+            settings.op_timeout = Some(TIMEOUT * 20);
+        });
+        let mut admin = client.administer();
+        if let Some(deadline) = deadline {
+            admin = admin.until(deadline);
+        }
+
+        let read = admin.watermark("k");
+        let observe = async {
+            client.core().record_step();
+            while client.requests() < 2 {
+                tokio::time::sleep(TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = read => drop(result.unwrap_err()),
+            () = observe => {}
+        }
+        assert_eq!(client.requests(), expected_requests);
+    }
+}
+
+#[tokio::test]
 async fn invalid_calls_do_not_reach_the_backend() {
     let client = Client::new(Store::default(), |capabilities, _| {
         capabilities.inspection = false;

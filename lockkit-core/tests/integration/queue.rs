@@ -143,7 +143,8 @@ async fn a_directly_notified_waiter_acquires_out_of_turn() {
         let clock = TestLock::new();
         let core = core_on_clock_of(clock.core(), clock.core().capabilities().clone(), settings);
         let wait = |gate: Option<Arc<Notify>>| {
-            let (attempted, granted) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+            let attempted = <Arc<AtomicBool>>::default();
+            let granted = <Arc<AtomicBool>>::default();
             let notifier = Arc::new(Bell::new());
             let clock = clock.clone();
             let contender = {

@@ -92,14 +92,13 @@ impl Endpoints {
     pub(crate) fn new(endpoints: Vec<Endpoint>, core: Core) -> Self {
         let identity = ClusterIdentity::new(core.clone(), endpoints.len());
         let endpoints = endpoints.into_iter().map(Arc::new).collect();
-        let (epoch, latency_estimate) = Default::default();
         Self {
             core,
             endpoints,
             identity,
-            epoch,
+            epoch: Default::default(),
             preferred_changed: Notify::new(),
-            latency_estimate,
+            latency_estimate: Default::default(),
         }
     }
 

@@ -49,7 +49,8 @@ struct Verdict {
 
 impl Deployment {
     pub(crate) fn new(core: Core, endpoints: Arc<Endpoints>, readable_key: Vec<u8>) -> Arc<Self> {
-        let (running, verdict) = Default::default();
+        let running = Default::default();
+        let verdict = Default::default();
         Arc::new(Self { core, endpoints, readable_key, running, verdict })
     }
 

@@ -73,7 +73,8 @@ impl ManagedConnection {
     ) -> Arc<Self> {
         let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
         let backoff = Mutex::new((backoff, Instant::now()));
-        let (shared_wait, slot) = Default::default();
+        let shared_wait = Default::default();
+        let slot = Default::default();
         Arc::new(Self { address, connector, peer, runtime, shared_wait, slot, backoff })
     }
 

@@ -14,6 +14,7 @@ use crate::common::listing::{PAGE_SIZE, page_of, remaining_names};
 use crate::common::snapshot::is_selected;
 use crate::common::version::required_token;
 use crate::sqlite::client::Client;
+use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::Statement;
 
 /// Requests to the lock table are not cancelled at their deadline. A statement that times out on a
@@ -127,7 +128,7 @@ impl AdminOps for Client {
         let core = self.db.core.clone();
         let key = key.clone();
         let deadline = core.deadline(core.op_timeout());
-        Some(Baseline::new(&core, async move { self.baseline.write(&self, &key, deadline).await }))
+        Some(Baseline::new(&core, async move { self.write_baseline(&key, deadline).await }))
     }
 }
 
@@ -142,6 +143,17 @@ impl Client {
             return Ok(());
         }
         self.reader.acquire(db, deadline).await.map(drop)
+    }
+
+    /// Writes a row whose name differs from `key`, so the key's lock is unaffected.
+    async fn write_baseline(&self, key: &Key, deadline: Deadline) -> Result<()> {
+        let name = [b"\0", key.as_bytes()].concat();
+        for statement in &self.baseline.0 {
+            let mut conn = self.writer.acquire(&self.db, deadline.restarted()).await?;
+            let query = || sqlx::query(statement.sql()).bind(name.clone());
+            retry!(conn, Accept::AnyFile, conn.execute(query()).await)?;
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `lock` | the public client |
-//! | `admin`, `baseline` | ping, inspection, key listing and forced release; benchmarks |
+//! | `admin` | ping, inspection, key listing, forced release and the benchmark baseline |
 //! | `watermark` | watermarks and their table |
 //! | `strategy` | acquire, renew and release, for each strategy |
 //! | `notify` | wakes waiters when the file changes |
@@ -14,7 +14,6 @@
 //! | `config`, `error` | URL and options; classification of driver errors |
 
 mod admin;
-mod baseline;
 mod client;
 mod config;
 mod error;

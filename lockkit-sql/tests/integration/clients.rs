@@ -1,5 +1,6 @@
 //! `SqliteLock` through the public API, within one process.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -150,6 +151,25 @@ async fn acquire_waits_for_a_briefly_locked_database() {
     blocker.execute("BEGIN IMMEDIATE").await.unwrap();
     let acquire = tokio::spawn(async move { lock.acquire("k").await });
     tokio::time::sleep(Duration::from_millis(700)).await; // Keep the database locked.
+    blocker.execute("COMMIT").await.unwrap();
+    acquire.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_single_attempt_waits_for_a_locked_database_beyond_op_timeout() {
+    const OP_TIMEOUT: Duration = Duration::from_millis(200);
+    let file = TempDb::new();
+    let lock = file.lock();
+    lock.ping().await.unwrap();
+    let mut blocker = file.raw().await;
+    blocker.execute("BEGIN IMMEDIATE").await.unwrap();
+
+    let request = Request::new("k")
+        .attempts(NonZeroU32::MIN)
+        .op_timeout(OP_TIMEOUT)
+        .timeout(OP_TIMEOUT * 100);
+    let acquire = tokio::spawn(lock.acquire(request));
+    tokio::time::sleep(OP_TIMEOUT * 3).await; // Keep the database locked.
     blocker.execute("COMMIT").await.unwrap();
     acquire.await.unwrap().unwrap().release().await.unwrap();
 }

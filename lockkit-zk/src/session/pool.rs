@@ -68,7 +68,10 @@ type OpenResult = RequestResult<Arc<Session>>;
 
 impl SessionPool {
     pub(crate) fn new(source: SessionSource, default_ttl: Duration) -> Arc<Self> {
-        let (slots, closed, external_quota, overdue) = Default::default();
+        let slots = Default::default();
+        let closed = Default::default();
+        let external_quota = Default::default();
+        let overdue = Default::default();
         Arc::new(Self { source, default_ttl, slots, closed, external_quota, overdue })
     }
 

@@ -51,16 +51,15 @@ impl Store {
         options: ZkOptions,
     ) -> Result<Self> {
         let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
-        let (baseline_session, containers, comparison) = Default::default();
         let has_raw_names = options.names == Some(Names::Raw);
         let acls = NodeAcls::new(core.clone(), namespace.clone(), has_raw_names, &options.acl);
         Ok(Self {
             core,
             sessions,
             namespace,
-            baseline_session,
-            containers,
-            comparison,
+            baseline_session: Default::default(),
+            containers: Default::default(),
+            comparison: Default::default(),
             acls,
             options,
         })

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::Admin;
 #[cfg(doc)]
@@ -67,7 +66,8 @@ impl<'a> Administrator<'a> {
         Self { core: lock.core(), admin: lock.admin(), deadline: None }
     }
 
-    /// Lets a request wait for its response until `deadline`, if that leaves more than `op_timeout`.
+    /// Lets the call run until `deadline` instead, whether or not the store is slow. A request still has at
+    /// least `op_timeout`.
     pub fn until(self, deadline: Deadline) -> Self {
         Self { deadline: Some(deadline), ..self }
     }
@@ -220,7 +220,11 @@ impl<'a> Administrator<'a> {
         let Some(admin) = &self.admin else {
             return Err(Error::unsupported(core.capabilities().name, capability));
         };
-        let remaining = self.deadline.map_or(Duration::ZERO, Deadline::remaining);
-        Ok(Call { core, admin, priority, timeout: remaining.max(core.op_timeout()) })
+        let Some(deadline) = self.deadline else {
+            let timeout_if_slow = core.settings().ttl;
+            return Ok(Call { core, admin, priority, timeout: core.op_timeout(), timeout_if_slow });
+        };
+        let timeout = deadline.remaining().max(core.op_timeout());
+        Ok(Call { core, admin, priority, timeout, timeout_if_slow: timeout })
     }
 }

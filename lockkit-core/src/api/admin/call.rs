@@ -22,6 +22,8 @@ pub(super) struct Call<'a> {
     pub(super) priority: Priority,
     /// The timeout of the first attempt.
     pub(super) timeout: Duration,
+    /// The total time, if the store turns out to be slow while connecting.
+    pub(super) timeout_if_slow: Duration,
 }
 
 impl Call<'_> {
@@ -46,7 +48,7 @@ impl Call<'_> {
         T: Send + 'static,
     {
         let core = self.core;
-        let give_up_at = BootInstant::now() + core.settings().ttl;
+        let give_up_at = BootInstant::now() + self.timeout_if_slow;
         let mut timeout = self.timeout;
         loop {
             let started = BootInstant::now();

@@ -248,8 +248,8 @@ fn oldest_due(timetable: &dyn Timetable, record: &Record, now: u64) -> Option<u6
 ///
 /// # Cancel safety
 /// Cancel-safe.
-pub async fn job_status(lock: &dyn DistributedLock, key: &Key) -> Result<Option<JobStatus>> {
-    let Ok(names) = RecordNames::new(key) else { return Ok(None) };
+pub async fn job_status(lock: &dyn DistributedLock, key: &str) -> Result<Option<JobStatus>> {
+    let Ok(names) = RecordNames::new(&Key::new(key)?) else { return Ok(None) };
     let (status, record) = read(lock, &names.with_started(), None).await?;
     Ok((record.origin != 0 || record.success != 0 || record.started != 0).then_some(status))
 }

@@ -204,7 +204,7 @@ impl ConnectionGuard<'_> {
     pub(crate) async fn refresh(&mut self) -> Result<()> {
         if !self.is_current().await? {
             *self.slot = None;
-            *self.slot = Some(open::open(self.db, self.deadline).await?);
+            *self.slot = Some(open::open(self.db, self.deadline, self.busy_until).await?);
         }
         Ok(())
     }

@@ -25,8 +25,8 @@ use self::file::FileId;
 use self::retry::{Accept, retry};
 use crate::common::snapshot::KeySnapshot;
 use crate::common::version::VersionRow;
-use crate::sqlite::baseline::BaselineWrites;
 use crate::sqlite::error::{explain, is_missing_table};
+use crate::sqlite::format::baseline::BaselineWrites;
 use crate::sqlite::format::table::decode_claims;
 use crate::sqlite::format::version::decode_version;
 

@@ -31,15 +31,19 @@ pub(crate) struct OpenFile {
     pub(crate) configured_sync: Option<i64>,
 }
 
-/// Opens a connection that is ready for lock statements.
-pub(crate) async fn open(db: &Database, deadline: Instant) -> Result<OpenFile> {
-    let opened = tokio::time::timeout_at(deadline.into(), open_with_retries(db, deadline)).await;
+/// Opens a connection that is ready for lock statements. Waits for a locked file until `busy_until`.
+pub(crate) async fn open(
+    db: &Database,
+    deadline: Instant,
+    busy_until: Instant,
+) -> Result<OpenFile> {
+    let opened = tokio::time::timeout_at(deadline.into(), open_with_retries(db, busy_until)).await;
     opened.map_err(|_| {
         Error::unavailable(format!("timed out opening the database `{}`", redact_path(&db.path)))
     })?
 }
 
-async fn open_with_retries(db: &Database, deadline: Instant) -> Result<OpenFile> {
+async fn open_with_retries(db: &Database, busy_until: Instant) -> Result<OpenFile> {
     let SqliteOptions { any_filesystem, migrate, .. } = db.options;
     let check = move |path: &Path| {
         if !any_filesystem {
@@ -59,7 +63,7 @@ async fn open_with_retries(db: &Database, deadline: Instant) -> Result<OpenFile>
         };
         let delay = jitter(RETRY_DELAY);
         let retryable = matches!(classify(&error), FailureKind::Busy | FailureKind::Moved);
-        if !retryable || Instant::now() + delay >= deadline {
+        if !retryable || Instant::now() + delay >= busy_until {
             return Err(db.blocking.run(move |path| explain_missing(path, migrate, error)).await?);
         }
         tokio::time::sleep(delay).await;

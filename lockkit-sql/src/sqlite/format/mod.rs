@@ -2,6 +2,7 @@
 //!
 //! Their meaning is FROZEN, because processes of different lockkit versions share one file.
 
+pub(crate) mod baseline;
 pub(crate) mod batch;
 pub(crate) mod fencing;
 pub(crate) mod schema;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::{
-    Attempt, Claim, ClaimOps, Deadline, Lease, Released, Renewal, Result, Resumption, Stage, Token,
-    Watched,
+    Attempt, Claim, ClaimOps, Deadline, Lease, Priority, Released, Renewal, Result, Resumption,
+    Stage, Token, Watched,
 };
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
@@ -120,7 +120,13 @@ impl ClaimOps for RowClaim {
         LATE_EFFECTS
     }
 
-    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+    async fn attempt(&mut self, stage: Stage, mut deadline: Deadline) -> Result<Attempt> {
+        // The engine does not repeat a caller's only attempt, so that waits for a locked file for as long
+        // as it can, like a renewal.
+        if stage == Stage::Try && deadline.timeout() > deadline.op_timeout() {
+            deadline = deadline.with_priority(Priority::Renewal);
+        }
+
         if self.client.db.uses_versions() {
             return self.attempt_version(stage, deadline).await;
         }

@@ -62,7 +62,7 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
         let name = match left.split_whitespace().collect::<Vec<_>>()[..] {
             [name] | ["export", name] if is_name(name) => name,
             // Skipping `set LOCKKIT_MIGRATE_FROM=…` would silently select other locks.
-            _ if left.contains(PREFIX) => return Err((number, MALFORMED)),
+            _ if may_set_variable(left, line.contains('=')) => return Err((number, MALFORMED)),
             _ => continue,
         };
         if !name.starts_with(PREFIX) || !line.contains('=') {
@@ -74,6 +74,21 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
         variables.insert(name, value(name, rest).map_err(|problem| (number, problem))?);
     }
     Ok(variables)
+}
+
+/// Whether a line may change one of lockkit's variables in another program's syntax. `left` is its text
+/// before any `=`.
+fn may_set_variable(left: &str, has_equals_sign: bool) -> bool {
+    if !has_equals_sign && left.split_whitespace().next() == Some("export") {
+        return false;
+    }
+
+    left.match_indices(PREFIX).any(|(at, _)| {
+        let before = &left[..at];
+        // `${LOCKKIT_URL:=…}` is an assignment.
+        let is_read = before.ends_with('$') || (before.ends_with("${") && !has_equals_sign);
+        !is_read
+    })
 }
 
 fn is_name(text: &str) -> bool {

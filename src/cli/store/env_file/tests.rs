@@ -55,6 +55,9 @@ fn other_lines_are_skipped() {
         "; LOCKKIT_URL=b",
         "LOCKKIT_URL",
         "export LOCKKIT_URL",
+        "export LOCKKIT_URL LOCKKIT_CONFIG",
+        "if [ \"$LOCKKIT_URL\" = b ]; then",
+        "echo ${LOCKKIT_URL}",
         "OLD_LOCKKIT_URL=b",
         "COMMAND=env LOCKKIT_URL=b job",
         "K=\"a b\nc\"",
@@ -90,6 +93,8 @@ fn a_malformed_lockkit_line_is_refused() {
     for line in [
         "LOCKKIT_URL: a",
         "set LOCKKIT_URL=a",
+        "unset LOCKKIT_URL",
+        ": ${LOCKKIT_URL:=a}",
         "\u{200b}LOCKKIT_URL=a",
         "LOCKKIT_URL=\"a",
         "LOCKKIT_URL=\"a\nb\"",

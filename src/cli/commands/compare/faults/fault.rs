@@ -106,7 +106,8 @@ mod tests {
     fn capabilities_decide_which_anomalies_are_declared() {
         use Fencing::{Strict, UnlessClockStepsBack};
         use LeaseKind::{Connection, Expires, Session};
-        let (name, script) = Default::default();
+        let name = Default::default();
+        let script = Default::default();
         let command = Fault::Command { name, script, timeout: Duration::ZERO };
         for (fault, lease, fencing, failover_safe, overlap, fences_out_of_order) in [
             (&Fault::Partition, Expires, UnlessClockStepsBack, false, false, false),

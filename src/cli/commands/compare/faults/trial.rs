@@ -73,7 +73,8 @@ pub(super) async fn run(
     subject.runs_commands = fault.is_command();
     let declared = fault.declared(subject.candidate.capabilities(), false);
     let injection = Injection::new(subject.ttl, declared);
-    let (holders, routes) = Default::default();
+    let holders = Default::default();
+    let routes = Default::default();
     let mut trial = Trial { subject, fault, holders, routes, command: None, injection };
     let evidence = tokio::select! {
         biased;
