@@ -304,7 +304,7 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 /// Defines `cases()` for a group of cases.
 ///
 /// An entry `name [Need Need] tag tag;` registers `async fn name(t: Test)`. With `name(modes)`, it
-/// registers `async fn name(t: Test, mode: Mode)` once per mode. The brackets list `Need` variants;
+/// registers `async fn name(t: Test, mode: Mode)` once per mode. The brackets list `Requirement` variants;
 /// the case is skipped on a backend that does not meet all of them.
 ///
 /// Four tags set the [`Scope`], which selects the backends that run the case by default. A case with

@@ -1,7 +1,7 @@
 //! Standard output, diagnostics and exit codes.
 //!
 //! Nothing here masks passwords. Format a key with `Key::redacted`, a label with `redact`, and an
-//! invalid argument with `shown`.
+//! invalid argument with `redact_input`.
 
 pub(crate) mod capabilities;
 mod escape;

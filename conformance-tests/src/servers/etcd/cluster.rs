@@ -236,7 +236,7 @@ impl EtcdCluster {
         self.network.cut_off(member);
     }
 
-    /// Ends the partition made by [`cut_off`](Self::cut_off), without waiting for the member to
+    /// Ends the partition made by [`partition`](Self::partition), without waiting for the member to
     /// rejoin.
     pub fn heal(&self, member: usize) {
         self.network.heal(member);
