@@ -27,7 +27,7 @@ fi
 
 { subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing &&
     subsets 2 "" metrics metrics-0-24 &&
-    echo cli,k8s && echo postgres,redis,ring && printf 'cli,%s-no-provider\n' etcd k8s mysql postgres redis; } |
+    echo tls && echo cli,k8s && echo postgres,redis,ring && printf 'cli,%s-no-provider\n' etcd k8s mysql postgres redis; } |
     sort -u | while read -r features; do
     say "features: ${features:-none}"
     # The `cfg` rejects a message that formats a key without `redacted()`.
