@@ -1,13 +1,15 @@
 //! Presents a backend's [`ClaimOps`] as a trait object.
 
 use std::fmt::{self, Debug};
+use std::pin::Pin;
 use std::time::Duration;
-
-use async_trait::async_trait;
 
 use super::{Attempt, Claim, ClaimOps, Deadline, Renewal, Resumption, Watched};
 use crate::machine::admission::Priority;
 use crate::types::{Released, Result, Stage, Token};
+
+/// Boxes the backend's future itself. An `async fn` would wrap it in another, with a copy of each argument.
+type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// The form of [`ClaimOps`] that can be a trait object. That trait documents each method, its errors
 /// and its cancel safety.
@@ -17,35 +19,34 @@ use crate::types::{Released, Result, Stage, Token};
 ///
 /// A call keeps the end of its `deadline`, and gives it the operation's priority and the claim's
 /// `op_timeout`.
-#[async_trait]
 pub trait Contender: sealed::Sealed + Debug + Send + 'static {
     /// See [`ClaimOps::claim`].
     fn claim(&self) -> &Claim;
 
     /// See [`ClaimOps::attempt`].
-    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt>;
+    fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Response<'_, Attempt>;
 
     /// See [`ClaimOps::renew`].
-    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal>;
+    fn renew(&mut self, deadline: Deadline) -> Response<'_, Renewal>;
 
     /// See [`ClaimOps::release`].
-    async fn release(&mut self, deadline: Deadline) -> Result<Released>;
+    fn release(&mut self, deadline: Deadline) -> Response<'_, Released>;
 
     /// See [`ClaimOps::late_effects`].
     fn late_effects(&self) -> Duration;
 
     /// See [`ClaimOps::linger`].
-    async fn linger(&mut self, remaining: Duration, deadline: Deadline)
-    -> Result<Option<Released>>;
+    fn linger(&mut self, remaining: Duration, deadline: Deadline)
+    -> Response<'_, Option<Released>>;
 
     /// See [`ClaimOps::stored_tokens`].
     fn stored_tokens(&self) -> Vec<Token>;
 
     /// See [`ClaimOps::resume`].
-    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption>;
+    fn resume<'a>(&'a mut self, from: &'a [Token], deadline: Deadline) -> Response<'a, Resumption>;
 
     /// See [`ClaimOps::watch`].
-    async fn watch(&mut self, deadline: Deadline) -> Result<Watched>;
+    fn watch(&mut self, deadline: Deadline) -> Response<'_, Watched>;
 
     /// See [`ClaimOps::expect_grant`].
     fn expect_grant(&mut self);
@@ -66,53 +67,52 @@ impl<T: ClaimOps> Debug for Erased<T> {
     }
 }
 
-#[async_trait]
 impl<T: ClaimOps> Contender for Erased<T> {
     fn claim(&self) -> &Claim {
         self.0.claim()
     }
 
-    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+    fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Response<'_, Attempt> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Acquire);
-        self.0.attempt(stage, deadline).await
+        Box::pin(self.0.attempt(stage, deadline))
     }
 
-    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+    fn renew(&mut self, deadline: Deadline) -> Response<'_, Renewal> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Renewal);
-        self.0.renew(deadline).await
+        Box::pin(self.0.renew(deadline))
     }
 
-    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+    fn release(&mut self, deadline: Deadline) -> Response<'_, Released> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Release);
-        self.0.release(deadline).await
+        Box::pin(self.0.release(deadline))
     }
 
     fn late_effects(&self) -> Duration {
         self.0.late_effects()
     }
 
-    async fn linger(
+    fn linger(
         &mut self,
         remaining: Duration,
         deadline: Deadline,
-    ) -> Result<Option<Released>> {
+    ) -> Response<'_, Option<Released>> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Release);
-        self.0.linger(remaining, deadline).await
+        Box::pin(self.0.linger(remaining, deadline))
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
         self.0.stored_tokens()
     }
 
-    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
+    fn resume<'a>(&'a mut self, from: &'a [Token], deadline: Deadline) -> Response<'a, Resumption> {
         // The detached lease is running out. This is not a renewal, because it stores a new claim token.
         let deadline = deadline.assigned_to(self.claim(), Priority::Release);
-        self.0.resume(from, deadline).await
+        Box::pin(self.0.resume(from, deadline))
     }
 
-    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+    fn watch(&mut self, deadline: Deadline) -> Response<'_, Watched> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Poll);
-        self.0.watch(deadline).await
+        Box::pin(self.0.watch(deadline))
     }
 
     fn expect_grant(&mut self) {
