@@ -50,7 +50,8 @@ pub(super) struct State {
 struct Entry {
     holders: Vec<Claim>,
     waiters: VecDeque<(Claim, Arc<Bell>)>,
-    watchers: Arc<Bell>,
+    /// Each has its own bell, because a bell wakes its listeners in an order that no seed determines.
+    watchers: Vec<Arc<Bell>>,
 }
 
 /// Whether claims in the `others` modes leave no room for one in `mode`.
@@ -307,8 +308,9 @@ impl ClaimOps for ModelContender {
             {
                 this.store.notify(bell);
             }
-            if entry.holders.is_empty() && entry.watchers.listeners() > 0 {
-                this.store.notify(&entry.watchers);
+            if entry.holders.is_empty() {
+                entry.watchers.retain(|bell| bell.listeners() > 0);
+                entry.watchers.iter().for_each(|bell| this.store.notify(bell));
             }
             was_held
         };
@@ -322,7 +324,12 @@ impl ClaimOps for ModelContender {
     }
 
     async fn watch(&mut self, _: Deadline) -> Result<Watched> {
-        Ok(self.request(|_, entry| Watched::of(entry.holder(), entry.watchers.listen())).await)
+        let watch = |this: &Self, entry: &mut Entry| {
+            entry.watchers.retain(|bell| !Arc::ptr_eq(bell, &this.bell));
+            entry.watchers.push(Arc::clone(&this.bell));
+            Watched::of(entry.holder(), this.bell.listen())
+        };
+        Ok(self.request(watch).await)
     }
 
     fn late_effects(&self) -> Duration {
