@@ -96,7 +96,7 @@ impl Process {
     ///
     /// # Errors
     /// If the process has exited.
-    pub fn pause(&self) -> Result<()> {
+    pub fn stop(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         let child = self.child.lock();
         let target = WaitId::Pid(Pid::from_child(&child));
@@ -113,7 +113,7 @@ impl Process {
         children::wait_until_stopped(&children)
     }
 
-    /// Resumes the server with SIGCONT after [`pause`](Self::pause).
+    /// Resumes the server with SIGCONT after [`stop`](Self::stop).
     ///
     /// # Errors
     /// If the process has exited.

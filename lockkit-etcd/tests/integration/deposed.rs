@@ -33,7 +33,7 @@ async fn renew_through_a_leader_that_missed_the_grant(claims: usize) {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
     let old = cluster.leader().unwrap();
-    members[old].process().pause().unwrap();
+    members[old].process().stop().unwrap();
     cluster.partition(old);
     let new = cluster.wait_for_other_leader(old).unwrap();
     let proxy = Proxy::start_framed(members[new].address(), Framing::Raw).unwrap();
@@ -72,7 +72,7 @@ async fn renew_after_the_leader_is_deposed(claims: usize) {
     outlast_the_last_keep_alive(claims).await;
 
     // While it is paused, the leader cannot notice that it has lost its followers.
-    members[old].process().pause().unwrap();
+    members[old].process().stop().unwrap();
     cluster.partition(old);
     cluster.wait_for_other_leader(old).unwrap();
     // Reads fail over to the majority, but the keep-alive stream stays on the old leader.

@@ -110,7 +110,7 @@ async fn lockkit_waits_while_the_elector_renews_and_takes_over_when_it_is_paused
     tokio::time::sleep(SHORT * 2).await;
     assert!(!waiter.is_finished() && election.identity() == identity);
 
-    elector.pause().unwrap();
+    elector.stop().unwrap();
     let lease = election.namespace.lease(KEY).unwrap().unwrap();
     let renewed: k8s_openapi::jiff::Timestamp =
         lease["spec"]["renewTime"].as_str().unwrap().parse().unwrap();

@@ -45,7 +45,7 @@ fn cluster_with_partial_coverage() -> Cluster {
 /// Pauses the node if `stop` is true, and kills it otherwise.
 fn take_down(node: &Process, stop: bool) {
     if stop {
-        node.pause().unwrap();
+        node.stop().unwrap();
     } else {
         node.kill().unwrap();
     }
@@ -366,7 +366,7 @@ async fn a_subscription_in_flight_leaves_a_paused_node() {
     let _first = spawn_waiter(&waiter, &*keys[0]);
     eventually(TEST_TIMEOUT, "a subscription", || !subscribed_nodes(&cluster).is_empty()).await;
     let paused = subscribed_nodes(&cluster)[0];
-    cluster.nodes()[paused].process().pause().unwrap();
+    cluster.nodes()[paused].process().stop().unwrap();
 
     let _second = spawn_waiter(&waiter, &*keys[if paused == 1 { 2 } else { 1 }]);
     let probe = Request::new(&probe_keys[paused]).op_timeout(SHORT_TIMEOUT);

@@ -102,6 +102,6 @@ async fn two_primaries_are_refused_but_a_host_that_does_not_respond_is_no_eviden
     assert_eq!([&other, group.primary().unwrap()].map(key_count), [Some(0); 2]);
     assert_works(&client_at(&format!("{url}?acknowledge=separate-stores"))).await;
 
-    unrelated.process().pause().unwrap();
+    unrelated.process().stop().unwrap();
     assert_works(&client_at(&url)).await;
 }

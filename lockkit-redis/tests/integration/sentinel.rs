@@ -281,7 +281,7 @@ async fn late_writes_on_a_paused_primary_have_no_effect() {
     let guard = lock.acquire("held").await.unwrap();
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
     let batch = Batch::hold(client_at(&url(&group, "op_timeout=1s")), TTL, new).await;
-    old.process().pause().unwrap();
+    old.process().stop().unwrap();
     // This request stays in the old primary's socket buffer and runs when the server resumes.
     let late = lock.try_acquire("late").await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "{late:?}");
@@ -318,7 +318,7 @@ async fn a_grant_from_a_replaced_primary_is_rejected() {
     let lock = client_at(&url(&group, "op_timeout=30s&ttl=120s"));
     let rival = client(&group);
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    old.process().pause().unwrap();
+    old.process().stop().unwrap();
     let late = spawn_waiter(&lock, "k");
     force_failover(&group);
     // The request is not overdue yet, but the client abandons it with the old primary.
@@ -360,7 +360,7 @@ async fn both_clients_work_after_a_failover() {
 async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let group = Sentinels::builder().down_after(Duration::from_secs(30)).start().unwrap();
     let [first, second, third] = group.sentinels() else { panic!("expected three sentinels") };
-    first.process().pause().unwrap();
+    first.process().stop().unwrap();
     second.process().kill().unwrap();
     let lock = client(&group);
     // Waiting for a paused sentinel would take the full request timeout of two seconds.
@@ -368,7 +368,7 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     assert!(is_strictly_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
-    third.process().pause().unwrap();
+    third.process().stop().unwrap();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     // No sentinel is reachable, so the client must reconnect to the last known primary.
     lock.disconnect().await;

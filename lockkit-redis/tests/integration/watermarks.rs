@@ -71,7 +71,7 @@ async fn writes_wait_for_replicas_and_a_replica_is_not_read() {
         assert!(error.to_string().contains("is a replica"), "{error}");
     }
 
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     // The second client finds the value already raised, but still not replicated.
     for _ in 0..2 {
         let error = connect().administer().raise_watermark(&name(), 8).await.unwrap_err();

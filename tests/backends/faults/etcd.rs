@@ -57,7 +57,7 @@ pub(crate) fn cluster<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
 /// Replaces the leader while it is paused, so that it still acknowledges keep-alives when it resumes.
 fn depose(cluster: &EtcdCluster, leader: usize, scene: &mut FaultContext<'_>) {
     let process = cluster.members()[leader].process();
-    process.pause().unwrap();
+    process.stop().unwrap();
     cluster.partition(leader);
     cluster.wait_for_other_leader(leader).unwrap();
     process.resume().unwrap();

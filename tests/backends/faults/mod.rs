@@ -33,7 +33,7 @@ fn stopped<'a>(name: &'static str, server: impl Fn(usize) -> &'a Process + Send 
 }
 
 fn pause(server: &Process, scene: &mut FaultContext<'_>) {
-    server.pause().unwrap();
+    server.stop().unwrap();
     scene.wait(500..2_000);
     server.resume().unwrap();
 }

@@ -121,7 +121,7 @@ fn replace_running_primary(group: &Sentinels, scene: &mut FaultContext<'_>) -> D
 fn promote_lagging_replica(group: &Sentinels, scene: &mut FaultContext<'_>) {
     let old = group.primary().unwrap();
     let replica = group.servers().iter().find(|server| server.port() != old.port()).unwrap();
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     // Otherwise the kernel would buffer the writes for the replica.
     old.command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
     std::thread::sleep(scene.ttl());

@@ -79,7 +79,7 @@ fn a_postgres_host_that_is_unresponsive_or_no_replica_makes_the_verdict_unknown(
 
     let other = builder.set("default_transaction_read_only", "on").start_unrelated().unwrap();
     assert_verdict(&url(&other), "unknown", "does not replicate");
-    other.process().pause().unwrap();
+    other.process().stop().unwrap();
     assert_verdict(&url(&other), "unknown", &format!("{} could not be checked", other.address()));
 }
 
@@ -106,7 +106,7 @@ fn a_paused_zookeeper_member_makes_the_verdict_unknown() {
     let url = format!("zk://{}?ttl=4s&op_timeout=2s", ensemble.hosts());
     assert_verdict(&url, "correctness", "");
     let follower = &ensemble.members()[(leader + 1) % 3];
-    follower.process().pause().unwrap();
+    follower.process().stop().unwrap();
     let report = Cli::new(&url).doctor();
     let unknown = findings(&report, "separate-stores", "not_checked");
     // A connection to the paused member can also fail the first check.
@@ -124,7 +124,7 @@ fn a_paused_etcd_member_is_not_checked() {
     assert!(findings(&report, "settings", "not_checked").is_empty(), "{report:#}");
     assert!(findings(&report, "no-fsync", "failed").is_empty(), "{report:#}");
     let follower = &cluster.members()[(cluster.leader().unwrap() + 1) % 3];
-    follower.process().pause().unwrap();
+    follower.process().stop().unwrap();
     let report = Cli::new(&url).doctor();
     // The installed version may be one that revokes live leases, which decides the rating.
     let cause = format!("{} could not be checked", follower.address());

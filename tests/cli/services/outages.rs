@@ -20,7 +20,7 @@ fn watch_continues_after_an_outage() {
         });
     };
     wait_for_line(1, " free");
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     wait_for_line(2, " unknown: unavailable");
     server.process().resume().unwrap();
     wait_for_line(3, " free");

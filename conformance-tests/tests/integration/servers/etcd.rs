@@ -105,7 +105,7 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
 #[test]
 fn a_paused_server_does_not_respond_until_resumed() {
     let server = Etcd::start().unwrap();
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     assert_no_response(server.address(), &["get", "k"]);
     server.process().resume().unwrap();
     etcdctl(server.address(), &["put", "k", "v"]).unwrap();

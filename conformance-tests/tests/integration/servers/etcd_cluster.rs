@@ -55,7 +55,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
     let old = cluster.leader().unwrap();
-    members[old].process().pause().unwrap();
+    members[old].process().stop().unwrap();
     let new = cluster.wait_for_other_leader(old).unwrap();
     let last = others(old).into_iter().find(|member| *member != new).unwrap();
     put(&members[last], "a").unwrap();

@@ -28,7 +28,7 @@ fn a_crash_closes_connections_but_keeps_commits() {
     let sleeping = std::thread::spawn(move || query_over_tcp(&url, "SELECT pg_sleep(60)"));
     let asleep = || server.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
     while asleep().unwrap().is_empty() {}
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     server.process().resume().unwrap();
     assert_eq!(asleep().unwrap().len(), 1);
     server.process().restart(Data::Kept).unwrap();

@@ -68,11 +68,11 @@ fn a_restart_error_omits_the_output_of_earlier_starts() {
 #[test]
 fn a_process_can_be_paused_resumed_and_terminated() {
     let process = start(shell("exec sleep 60")).unwrap();
-    process.pause().unwrap();
+    process.stop().unwrap();
     assert_eq!(state(process.pid()), Some('T'));
     process.resume().unwrap();
     until("resumption", TIMEOUT, || Ok(state(process.pid()) == Some('S'))).unwrap();
-    process.pause().unwrap();
+    process.stop().unwrap();
     let status = process.terminate().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(15));
     assert!(!process.is_running().unwrap());

@@ -66,7 +66,7 @@ fn a_paused_server_does_not_respond_until_resumed() {
     let server = Redis::start().unwrap();
     let mut connection = tcp(&server);
     connection.set_timeout(Duration::from_millis(100)).unwrap();
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     connection.call(&["PING"]).unwrap_err();
     server.process().resume().unwrap();
     connection.set_timeout(TIMEOUT).unwrap();

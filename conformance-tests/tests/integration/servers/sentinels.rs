@@ -60,7 +60,7 @@ fn an_aborted_failover_is_retried() {
         let texts = state.texts();
         texts[texts.iter().position(|text| text == "flags").unwrap() + 1].clone()
     };
-    second.process().pause().unwrap();
+    second.process().stop().unwrap();
     std::thread::scope(|scope| {
         let failover = scope.spawn(|| group.begin_failover());
         until("a failover", TIMEOUT, || Ok(flags().contains("failover_in_progress"))).unwrap();

@@ -75,7 +75,7 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
     server.create("/a", "x").unwrap();
     server.process().restart(Data::Kept).unwrap();
     assert_eq!(server.nodes("/").unwrap(), ["/a"]);
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     server.process().resume().unwrap();
     assert_eq!(server.four_letter_command("ruok").unwrap(), "imok");
     server.process().restart(Data::Emptied).unwrap();

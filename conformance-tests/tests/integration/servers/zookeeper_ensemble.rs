@@ -38,7 +38,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = ensemble.members();
     let old = ensemble.leader().unwrap();
-    members[old].process().pause().unwrap();
+    members[old].process().stop().unwrap();
     let new = ensemble.wait_for_other_leader(old).unwrap();
     let last = others(old).into_iter().find(|member| *member != new).unwrap();
     create_with_retry(&members[last], "/a");

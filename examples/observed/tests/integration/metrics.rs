@@ -166,7 +166,7 @@ async fn every_metric_has_the_expected_value() {
     // An outage: the counter grows while it lasts and equals its duration after recovery.
     let short_timeout = |key: &str| Request::new(key).op_timeout(Duration::from_millis(300));
     let kept = lock.acquire(short_timeout("kept").ttl(Duration::from_secs(6))).await.unwrap();
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     while scrape().await.value("lockkit_unavailable_seconds_total", "redis") < 1.0 {
         assert!(matches!(
             lock.try_acquire(short_timeout("other")).await,
@@ -185,7 +185,7 @@ async fn every_metric_has_the_expected_value() {
     drop(kept);
 
     // An overload: more callers than the client sends to a store that does not respond.
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     let mut callers = JoinSet::new();
     for n in 0..1000 {
         callers.spawn(lock.acquire(Request::new(format!("burst:{n}")).wait_forever()));

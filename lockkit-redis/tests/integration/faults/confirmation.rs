@@ -80,7 +80,7 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
     // Until the migration ends, the old node responds with `ASK`.
     assert!(matches!(holder.renew(Deadline::after(TEST_TIMEOUT)).await, Ok(Renewal::Extended(_))));
     let replica = cluster.nodes()[target + 3].process();
-    replica.pause().unwrap();
+    replica.stop().unwrap();
     assert_unconfirmed(&mut holder).await;
     replica.resume().unwrap();
     migration.finish().unwrap();
@@ -90,7 +90,7 @@ async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
         holder.linger(TTL / 2, Deadline::after(TEST_TIMEOUT)).await.unwrap(),
         Some(Released::Freed)
     );
-    replica.pause().unwrap();
+    replica.stop().unwrap();
     assert_unconfirmed(&mut holder).await;
     replica.resume().unwrap();
     assert_eq!(

@@ -82,7 +82,7 @@ async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
             stored_value(&proxied.server, KEY).contains(":f:")
         })
         .await;
-        process.pause().unwrap();
+        process.stop().unwrap();
         let sent = proxied.proxy.rule(Rule::requests(digest("RELEASE_PLAIN")));
         let releasing = std::sync::Arc::clone(&guard);
         let releasing = tokio::spawn(async move { releasing.release().await });

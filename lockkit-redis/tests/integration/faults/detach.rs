@@ -69,7 +69,7 @@ async fn a_resume_needs_the_confirmation_of_replicas() {
     assert!(stores_claim(&replica, &resumed), "the claim was resumed before it was replicated");
 
     let ticket = resumed.detach().await.unwrap();
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     let error = within(TEST_TIMEOUT, "the resume fails", lock.resume(&ticket)).await.unwrap_err();
     assert!(is_unavailable(&error), "{error}");
     wait_until_empty(&primary).await;

@@ -26,7 +26,7 @@ async fn the_lease_expires_on_time_while_the_server_is_paused() {
     let other = client(&server, "");
     let guard = must_acquire(&lock, long_lived(KEY).ttl(TTL)).await;
     let fence = guard.fence();
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     let (lost, after) = timed(guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
     assert!(
@@ -59,7 +59,7 @@ async fn acquire_times_out_on_time_while_the_server_is_paused() {
     let lock = client(&server, "");
     warm_up(&lock).await;
     let mut late = Vec::new();
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     // The first attempt uses an open connection. The second has to reconnect.
     for key in [KEY, "another"] {
         let acquire = timed(lock.acquire(long_lived(key).timeout(WAIT)));
@@ -83,7 +83,7 @@ async fn a_claim_stored_after_the_server_resumes_is_cleaned_up() {
     let server = &proxied.server;
     warm_up(&lock).await;
     run_command(server, &["CONFIG", "RESETSTAT"]);
-    server.process().pause().unwrap();
+    server.process().stop().unwrap();
     let sent = proxied.proxy.rule(Rule::requests("PX"));
     let result = lock.acquire(with_op_timeout(KEY, 300).timeout(ms(200))).await;
     sent.wait(1, TEST_TIMEOUT).unwrap();

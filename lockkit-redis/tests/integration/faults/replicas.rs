@@ -14,7 +14,7 @@ async fn an_unacknowledged_claim_is_rolled_back_and_blocks_nothing() {
     let lock = client(&primary, "wait_replicas=1&wait_timeout=600ms");
     let guard = must_acquire(&lock, long_lived("confirmed")).await;
     assert!(stores_claim(&replica, &guard), "the claim was granted before it was replicated");
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     // Send more requests than there are connections for `WAIT`, so that some have to queue.
     let mut tries = tokio::task::JoinSet::new();
     for n in 0..6 {
@@ -65,7 +65,7 @@ async fn a_delayed_rollback_does_not_delete_a_later_grant() {
     let rollbacks = ["RELEASE", "RELEASE_PLAIN"].map(|script| {
         proxied.proxy.rule(Rule::requests(digest(script)).act(Action::Delay(delay)).times(1))
     });
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     let waiting = tokio::spawn(lock.acquire(long_lived(KEY).ttl(ttl).wait_forever()));
     eventually(TEST_TIMEOUT, "a rollback", || {
         rollbacks.iter().any(|rollback| rollback.count() > 0)

@@ -11,7 +11,7 @@ fn stall(primary: &Redis, replica: &Redis) {
     let mut connection = primary.connect().unwrap();
     connection.call(&["PUBLISH", "flush", ""]).unwrap();
     connection.call(&["WAIT", "1", "5000"]).unwrap();
-    replica.process().pause().unwrap();
+    replica.process().stop().unwrap();
     run_command(primary, &["CLIENT", "KILL", "TYPE", "replica"]);
 }
 
@@ -37,7 +37,7 @@ async fn sentinel_grants_a_lost_key_only_after_its_holder_knows() {
         if crashes {
             primary.process().kill().unwrap();
         } else {
-            primary.process().pause().unwrap();
+            primary.process().stop().unwrap();
         }
         replica.process().resume().unwrap();
         group.wait_for_other_primary(primary.port()).unwrap();

@@ -63,6 +63,6 @@ async fn an_undecided_claim_does_not_fail_its_batch() {
     let nodes = Nodes::start(3).unwrap();
     let (_client, holders) = hold(&nodes, 3).await;
     delete_lock(&nodes[0], "1");
-    nodes[2].process().pause().unwrap();
+    nodes[2].process().stop().unwrap();
     assert_eq!(renew_all(holders, Duration::from_secs(3)).await, [Some(true), None, Some(true)]);
 }

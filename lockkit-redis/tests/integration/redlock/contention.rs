@@ -72,8 +72,8 @@ async fn four_clients_make_progress_with_two_paused_instances() {
     for client in &clients {
         warm_up(client).await;
     }
-    nodes[0].process().pause().unwrap();
-    nodes[1].process().pause().unwrap();
+    nodes[0].process().stop().unwrap();
+    nodes[1].process().stop().unwrap();
     contend(&clients, Duration::from_secs(6), 8).await;
     nodes[0].process().resume().unwrap();
     nodes[1].process().resume().unwrap();

@@ -33,8 +33,8 @@ async fn two_of_five_paused_instances_cause_no_delay() {
     let rival = redlock(&nodes, "");
     warm_up(&client).await;
     warm_up(&rival).await;
-    nodes[1].process().pause().unwrap();
-    nodes[2].process().pause().unwrap();
+    nodes[1].process().stop().unwrap();
+    nodes[2].process().stop().unwrap();
     for _ in 0..3 {
         let mut events = client.core().events();
         let (guard, took) = timed(client.acquire(Request::new("k").ttl(LONG_TTL / 10))).await;
@@ -113,7 +113,7 @@ async fn a_release_reaches_a_paused_instance_after_it_resumes() {
     warm_up(&client).await;
     let guard = client.acquire(Request::new("k").ttl(LONG_TTL)).await.unwrap();
     eventually(TEST_TIMEOUT, "all votes", || votes(nodes.iter(), &guard) == 3).await;
-    nodes[2].process().pause().unwrap();
+    nodes[2].process().stop().unwrap();
     let (released, took) = timed(guard.release()).await;
     released.unwrap();
     assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?}");
@@ -129,7 +129,7 @@ async fn an_attempt_executed_after_the_release_leaves_no_claim() {
         let nodes = Nodes::start(3).unwrap();
         let client = redlock(&nodes, "");
         warm_up(&client).await;
-        nodes[2].process().pause().unwrap();
+        nodes[2].process().stop().unwrap();
         let (guard, took) = timed(client.acquire(Request::new("k").ttl(LONG_TTL))).await;
         assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?}");
         guard.unwrap().release().await.unwrap();
@@ -147,7 +147,7 @@ async fn quorum_errors_name_each_failed_instance() {
     warm_up(&client).await;
     let guard = client.acquire(Request::new("k").ttl(LONG_TTL / 20)).await.unwrap();
     nodes[0].process().kill().unwrap();
-    nodes[1].process().pause().unwrap();
+    nodes[1].process().stop().unwrap();
     let names = [&nodes[0], &nodes[1]].map(|node| node.address().to_string());
     let (failed, took) = timed(client.try_acquire("other")).await;
     let text = failed.unwrap_err().to_string();

@@ -36,7 +36,7 @@ async fn a_delayed_rollback_does_not_delete_a_counted_vote() {
     let waiter = spawn_waiter(&client, Request::new("k").ttl(LONG_TTL / 5));
     eventually(TEST_TIMEOUT, "a rollback", || rollbacks.iter().any(|hits| hits.count() > 0)).await;
     // From here on, a quorum needs the first two instances.
-    nodes[2].process().pause().unwrap();
+    nodes[2].process().stop().unwrap();
     delete_lock(&nodes[1], "k");
     let guard = within(TEST_TIMEOUT, "the waiter acquires", waiter).await.unwrap();
     assert!(

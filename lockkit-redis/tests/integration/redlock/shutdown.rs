@@ -33,7 +33,7 @@ async fn leave_pending_cleanup(nodes: &Nodes, proxies: &[Proxy], client: &RedisL
     // Let the delayed request time out.
     tokio::time::sleep(Duration::from_millis(400)).await;
     guard.release().await.unwrap();
-    nodes[1].process().pause().unwrap();
+    nodes[1].process().stop().unwrap();
     client.acquire(request()).await.unwrap().release().await.unwrap();
     proxies[0].delay(Toward::Client, Duration::from_millis(100));
     drop(client.acquire(request()).await.unwrap());
@@ -49,7 +49,7 @@ async fn leave_pending_min_hold(nodes: &Nodes, _: &[Proxy], client: &RedisLock) 
     let has_key =
         |node: &Redis| node.command(&["EXISTS", "lockkit:kept"]).unwrap().number() == Some(1);
     eventually(SHUTDOWN_TIMEOUT, "all votes", || nodes.iter().all(has_key)).await;
-    nodes[1].process().pause().unwrap();
+    nodes[1].process().stop().unwrap();
     guard.release().await.unwrap();
     // Let the request to the paused instance time out.
     tokio::time::sleep(SHUTDOWN_TIMEOUT / 5).await;

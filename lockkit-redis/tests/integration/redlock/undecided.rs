@@ -52,7 +52,7 @@ async fn a_holder_that_is_visible_on_a_minority_makes_the_key_busy() {
     warm_up(&client).await;
     // The holder's second vote is on the instance that fails.
     store_vote(&nodes[0]);
-    nodes[2].process().pause().unwrap();
+    nodes[2].process().stop().unwrap();
     assert!(client.try_acquire("k").await.unwrap().is_none());
     nodes[2].process().kill().unwrap();
     for request in [Request::new("k"), Request::new("k").shared()] {

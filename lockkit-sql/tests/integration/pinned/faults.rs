@@ -128,7 +128,7 @@ async fn a_lock_survives_a_short_server_pause() {
         for strategy in PINNED_STRATEGIES {
             let client = server.client(&format!("strategy={strategy}"));
             let guard = client.acquire(request().op_timeout(TTL / 6)).await.unwrap();
-            server.process().pause().unwrap();
+            server.process().stop().unwrap();
             // Long enough to cover a renewal and to exceed the request timeout.
             tokio::time::sleep(TTL / 2).await;
             server.process().resume().unwrap();
@@ -144,7 +144,7 @@ async fn a_long_server_pause_ends_the_lock_at_its_deadline() {
     for server in Db::start_both() {
         let client = server.client("strategy=for-update");
         let guard = client.acquire(request()).await.unwrap();
-        server.process().pause().unwrap();
+        server.process().stop().unwrap();
         assert_lost_within(&guard, TTL).await;
         server.process().resume().unwrap();
         client.acquire(request()).await.unwrap().release().await.unwrap();

@@ -168,7 +168,7 @@ async fn the_position_of_a_connected_standby_decides() {
     primary.sql("GRANT pg_read_all_stats TO app").unwrap();
     primary.make_synchronous(&standby).unwrap();
     let writes = writes(&url, &STRATEGIES).await;
-    standby.process().pause().unwrap();
+    standby.process().stop().unwrap();
     assert_unconfirmed(writes, cancel_postgres_waits(&primary, "0 s")).await;
 }
 
@@ -189,7 +189,7 @@ async fn an_ordinary_user_notices_a_cancelled_wait() {
     let (primary, standby, url) = postgres_pair();
     let writes = writes(&url, &STRATEGIES).await;
     primary.make_synchronous(&standby).unwrap();
-    standby.process().pause().unwrap();
+    standby.process().stop().unwrap();
     assert_unconfirmed(writes, cancel_postgres_waits(&primary, "1 s")).await;
 }
 
@@ -200,7 +200,7 @@ async fn a_killed_semi_synchronous_wait_confirms_nothing() {
         let replica = primary.replica().unwrap();
         primary.make_semi_synchronous(&replica).unwrap();
         let writes = writes(&primary.url(), strategies).await;
-        replica.process().pause().unwrap();
+        replica.process().stop().unwrap();
         let mut conn = MySqlConnection::connect(&primary.url()).await.unwrap();
         let killer = async {
             let waiting = "SELECT CONCAT('KILL QUERY ', id) FROM information_schema.processlist \
@@ -223,7 +223,7 @@ async fn a_slow_standby_confirms_every_write() {
     let (primary, standby, url) = postgres_pair();
     primary.make_synchronous(&standby).unwrap();
     let writes = writes(&url, &STRATEGIES).await;
-    standby.process().pause().unwrap();
+    standby.process().stop().unwrap();
     let results = join_all(writes.into_iter().map(async |(name, write)| (name, write.await)));
     let resume = async {
         tokio::time::sleep(Duration::from_millis(1200)).await;

@@ -41,12 +41,12 @@ async fn a_server_pause_ends_the_lock_only_when_the_lease_expires() {
         for (strategy, _) in LEASE_STRATEGIES {
             let lock = db.client(&format!("strategy={strategy}&ttl=3s"));
             let held = hold(&lock, KEY).await;
-            db.process().pause().unwrap();
+            db.process().stop().unwrap();
             tokio::time::sleep(Duration::from_millis(1200)).await;
             db.process().resume().unwrap();
             tokio::time::sleep(Duration::from_secs(2)).await;
             assert!(held.is_held(), "{strategy}: {:?}", held.loss());
-            db.process().pause().unwrap();
+            db.process().stop().unwrap();
             assert_lost_within(&held, Duration::from_secs(3)).await;
             // An acquire still respects its timeout while the server is paused.
             let start = Instant::now();

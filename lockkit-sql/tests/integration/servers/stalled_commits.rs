@@ -29,7 +29,7 @@ async fn assert_bounded(
         grant(&lock, KEY).await.release().await.unwrap();
         clients.push((strategy, table, lock));
     }
-    replica.pause().unwrap();
+    replica.stop().unwrap();
     for round in 0..ROUNDS {
         let tries = clients.iter().flat_map(|(_, _, lock)| {
             (0..POOL).map(move |n| {
@@ -123,7 +123,7 @@ async fn a_login_that_sets_a_role_tells_a_slow_commit_from_a_dead_connection() {
     };
     let pooled = sessions();
 
-    standby.process().pause().unwrap();
+    standby.process().stop().unwrap();
     let probes = proxy.rule(Rule::requests("pg_stat_activity"));
     guard.extend().await.unwrap_err();
     eventually(TIMEOUT, "the client probes twice", || probes.count() >= 2).await;

@@ -67,7 +67,7 @@ async fn clients_fail_over_from_a_paused_server(
 ) {
     let follower = (ensemble.leader().unwrap() + 1) % addresses.len();
     let paused = ensemble.members()[follower].process();
-    paused.pause().unwrap();
+    paused.stop().unwrap();
     for n in 0..9 {
         // The default timeouts must leave enough time to fail over.
         let client = client(addresses, "");
@@ -100,7 +100,7 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     for key in &keys {
         release_eventually(must_acquire(&lock, key.as_str()).await).await;
     }
-    paused.pause().unwrap();
+    paused.stop().unwrap();
     let retried: Vec<_> =
         retried.iter().map(|key| tokio::spawn(lock.acquire(waiting_request(key)))).collect();
     let attempts: Vec<_> =
