@@ -8,8 +8,8 @@ use super::{Attempt, Claim, ClaimOps, Deadline, Renewal, Resumption, Watched};
 use crate::machine::admission::Priority;
 use crate::types::{Released, Result, Stage, Token};
 
-/// Boxes the backend's future itself. An `async fn` would wrap it in another, with a copy of each argument.
-type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+/// The future of a trait object's method.
+pub(crate) type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// The form of [`ClaimOps`] that can be a trait object. That trait documents each method, its errors
 /// and its cancel safety.
@@ -67,6 +67,7 @@ impl<T: ClaimOps> Debug for Erased<T> {
     }
 }
 
+// An `async fn` would wrap the backend's future in another one, with a second copy of the deadline.
 impl<T: ClaimOps> Contender for Erased<T> {
     fn claim(&self) -> &Claim {
         self.0.claim()

@@ -32,6 +32,7 @@ pub use self::claim_ops::ClaimOps;
 pub use self::claim_pool::ClaimPool;
 pub use self::connection_slot::ConnectionSlot;
 pub use self::contender::Contender;
+pub(crate) use self::contender::Response;
 pub(crate) use self::credentials::CredentialsCache;
 pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};
 pub use self::deadline::Deadline;

@@ -1,17 +1,14 @@
 //! Runs one method of an [`Admin`], with admission, retries and a deadline.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Admin;
 use crate::api::Core;
 use crate::api::resolve::MAX_LEASE;
-use crate::backend::Deadline;
+use crate::backend::{Deadline, Response};
 use crate::machine::admission::{Demand, Priority, Rank};
 use crate::types::{BootInstant, Cursor, Error, Key, Page, Result};
-
-type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// A method of [`Admin`], with its arguments other than the deadline in `A`.
 pub(super) type Method<A, T> = for<'a> fn(&'a dyn Admin, &'a A, Deadline) -> Response<'a, T>;
