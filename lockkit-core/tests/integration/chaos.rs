@@ -136,7 +136,8 @@ async fn run(memory: Memory, seed: u64, end: Instant) {
     for client in &clients {
         client.all(&Fault::None);
         assert!(client.close(LIMIT).await, "the cleanup did not finish");
-        assert_eq!(client.core().waiting(), 0);
+        // `close` does not end an acquire that has started, so a forgotten one waits for its timeout.
+        eventually(Strict(LIMIT), "no waiter is left", || client.core().waiting() == 0).await;
     }
     eventually(Strict(LIMIT), "the store is empty", || memory.entries() == 0).await;
     let grants = total_grants(&checkers);
