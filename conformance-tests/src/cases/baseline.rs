@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Baseline, Key};
+use lockkit_core::Baseline;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{must_acquire, release};
@@ -20,7 +20,6 @@ async fn leaves_the_key_free(t: Test) {
     let client = t.client().await;
     let cycles = |key: String| {
         let client = client.clone();
-        let key = Key::new(key).expect("invalid key");
         async move {
             for _ in 0..3 {
                 Baseline::of(&client, &key).await.expect("the baseline operation failed");
@@ -41,10 +40,9 @@ const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 async fn cleans_up_when_cancelled(t: Test) {
     let client = t.client().await;
     let key = t.key("a");
-    let name = Key::new(&*key).expect("invalid key");
-    Baseline::of(&client, &name).await.expect("the baseline operation failed");
+    Baseline::of(&client, &key).await.expect("the baseline operation failed");
     for micros in [1, 100, 300, 1_000, 3_000] {
-        let bare = Baseline::of(&client, &name);
+        let bare = Baseline::of(&client, &key);
         let _ = tokio::time::timeout(Duration::from_micros(micros), bare).await;
         eventually(CLEANUP_LIMIT, "cleanup finishes", || client.core().cleaning_up() == 0).await;
         release(&must_acquire(&*client, t.request(&key)).await).await;

@@ -1,6 +1,6 @@
 //! Listing, removing and reading many watermarks. The group `migration` covers raising them.
 
-use lockkit_core::{Key, LockExt};
+use lockkit_core::LockExt;
 
 use crate::cases::case::case_group;
 use crate::fixture::context::{Client, Test};
@@ -12,24 +12,16 @@ case_group! { "watermarks";
     listing_spans_several_pages [Watermarks] heavy long;
 }
 
-fn key(name: &str) -> Key {
-    Key::new(name).expect("invalid name")
-}
-
 pub(super) async fn read(client: &Client, name: &str) -> u64 {
-    client.administer().watermark(&key(name)).await.expect("failed to read the watermark")
+    client.administer().watermark(name).await.expect("failed to read the watermark")
 }
 
 pub(super) async fn raise(client: &Client, name: &str, value: u64) {
-    client
-        .administer()
-        .raise_watermark(&key(name), value)
-        .await
-        .expect("failed to raise the watermark");
+    client.administer().raise_watermark(name, value).await.expect("failed to raise the watermark");
 }
 
 async fn remove(client: &Client, name: &str) -> bool {
-    client.administer().remove_watermark(&key(name)).await.expect("failed to remove the watermark")
+    client.administer().remove_watermark(name).await.expect("failed to remove the watermark")
 }
 
 /// Returns the names that start with `prefix`, sorted.
@@ -64,7 +56,7 @@ async fn are_listed_by_prefix_and_removed(t: Test) {
     // More names than one request holds, with gaps and repetitions.
     let wanted = names.iter().copied().chain(["missing"]).cycle().take(230);
     let expected: Vec<_> = wanted.clone().map(value_of).collect();
-    let values = reader.administer().watermarks(&wanted.map(key).collect::<Vec<_>>()).await;
+    let values = reader.administer().watermarks(&wanted.collect::<Vec<_>>()).await;
     assert_eq!(values.expect("failed to read the watermarks"), expected);
     let elsewhere = t.in_fresh_namespace();
     let other = elsewhere.client().await;
@@ -100,11 +92,8 @@ async fn are_read_in_order(t: Test) {
     let mut values = vec![0];
     while values[0] < 15 {
         let has_ended = writing.is_finished();
-        values = reader
-            .administer()
-            .watermarks(&names.map(key))
-            .await
-            .expect("failed to read the watermarks");
+        values =
+            reader.administer().watermarks(&names).await.expect("failed to read the watermarks");
         assert!(values.is_sorted(), "a value is older than one before it: {values:?}");
         assert!(!has_ended || values[0] == 15, "a write is missing: {values:?}");
         tokio::task::yield_now().await;

@@ -32,14 +32,17 @@ impl Baseline {
     /// [own baseline](crate::AdminOps::baseline), or else with one attempt and one release.
     ///
     /// Call and poll it on the runtime that uses `lock`, because responses arrive on that runtime.
-    pub fn of(lock: &(impl DistributedLock + ?Sized), key: &Key) -> Self {
-        if let Some(baseline) = lock.admin().and_then(|admin| admin.baseline(key)) {
+    pub fn of(lock: &(impl DistributedLock + ?Sized), key: &str) -> Self {
+        let core = lock.core();
+        let key = match Key::new(key) {
+            Ok(key) => key,
+            Err(error) => return Self::new(core, std::future::ready(Err(error))),
+        };
+        if let Some(baseline) = lock.admin().and_then(|admin| admin.baseline(&key)) {
             return baseline;
         }
 
-        let core = lock.core();
-        let mut contender =
-            lock.contend(Claim::new(key.clone(), Mode::Exclusive, core.settings().ttl));
+        let mut contender = lock.contend(Claim::new(key, Mode::Exclusive, core.settings().ttl));
         let deadline = core.deadline(core.op_timeout());
         Self::new(core, async move {
             match contender.attempt(Stage::Try, deadline.restarted()).await? {

@@ -202,11 +202,23 @@ async fn a_listing_of_watermarks_follows_every_cursor() {
     assert_eq!(client.administer().list_watermarks("").await.unwrap(), [key("a"), key("b")]);
 }
 
+#[tokio::test]
+async fn an_invalid_key_is_a_configuration_error() {
+    let lock = lockkit_core::Memory::new();
+    let errors = [
+        lock.administer().watermarks(&["a", ""]).await.unwrap_err(),
+        lockkit_core::Baseline::of(&lock, "").await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+    }
+}
+
 /// A missing value would be read as zero, and a job would run again.
 #[tokio::test]
 async fn an_incomplete_read_of_watermarks_is_an_error() {
     let client = Client::new(Store::default(), |_, _| {});
-    assert!(client.administer().watermarks(&[]).await.unwrap().is_empty());
-    let error = client.administer().watermarks(&[key("a"), key("b")]).await.unwrap_err();
+    assert!(client.administer().watermarks(&[""; 0]).await.unwrap().is_empty());
+    let error = client.administer().watermarks(&["a", "b"]).await.unwrap_err();
     assert!(matches!(error, Error::Configuration(_)), "{error:?}");
 }

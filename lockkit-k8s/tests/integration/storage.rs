@@ -37,7 +37,7 @@ async fn released_keys_leave_no_leases() {
         for index in 0..10 {
             lock.acquire(format!("key-{index}")).await.unwrap().release().await.unwrap();
         }
-        Baseline::of(&lock, &key("baseline")).await.unwrap();
+        Baseline::of(&lock, "baseline").await.unwrap();
     }
     assert_eq!(namespace.leases().unwrap(), Vec::<serde_json::Value>::new());
 }

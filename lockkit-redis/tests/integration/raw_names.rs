@@ -50,7 +50,7 @@ async fn check_every_operation(url: &str, servers: &[Redis]) {
     lock.ping().await.unwrap();
     let mut readers = Vec::new();
     for name in NAMES {
-        Baseline::of(&lock, &Key::new(name).unwrap()).await.unwrap();
+        Baseline::of(&lock, name).await.unwrap();
         // Readers use helper keys.
         readers.push(must_try_acquire(&lock, long_lived(name).shared().label(name), name).await);
         let stores =

@@ -137,8 +137,9 @@ impl<'a> Administrator<'a> {
     }
 
     /// See [`AdminOps::watermarks`]. There may be any number of `names`.
-    pub async fn watermarks(self, names: &[Key]) -> Result<Vec<u64>> {
+    pub async fn watermarks(self, names: &[impl AsRef<str>]) -> Result<Vec<u64>> {
         let call = self.prepare("watermarks", READ)?;
+        let names = names.iter().map(Key::new).collect::<Result<Vec<_>>>()?;
         let method: Method<Arc<[Key]>, Vec<u64>> =
             |admin, names, deadline| admin.watermarks(names, deadline);
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use conformance_tests::servers::{MariaDb, Postgres};
-use lockkit_core::{Baseline, Key};
+use lockkit_core::Baseline;
 
 use crate::common::server::*;
 
@@ -53,7 +53,7 @@ async fn the_baseline_shares_no_statements_with_the_lock() {
         let before = counts();
         // The first use of a statement is not prepared, so it has another ID.
         for _ in 0..=ITERATIONS {
-            Baseline::of(&lock, &Key::new(KEY).unwrap()).await.unwrap();
+            Baseline::of(&lock, KEY).await.unwrap();
         }
         let after = counts();
         let run_by_baseline =

@@ -87,7 +87,7 @@ async fn a_session_that_avoids_scans_compiles_no_statement() {
         )
         .unwrap();
     let lock = client(&format!("{}?op_timeout=10s", server.url()));
-    let names = ["enable_seqscan", "jit"].map(|name| name.parse().unwrap());
+    let names = ["enable_seqscan", "jit"];
     assert_eq!(lock.administer().watermarks(&names).await.unwrap(), [1, 1]);
 }
 

@@ -35,7 +35,7 @@ async fn an_explicit_schema_and_a_search_path_share_locks() {
             last = guard.fence();
             guard.release().await.unwrap();
         }
-        Baseline::of(&explicit, &Key::new("baseline").unwrap()).await.unwrap();
+        Baseline::of(&explicit, "baseline").await.unwrap();
         explicit.administer().servers().await.unwrap();
         for lock in [&explicit, &implicit] {
             assert!(!connect_warnings(lock).await.contains("schema"));
