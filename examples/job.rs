@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lockkit::{JobOutcome, LockExt, Request};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {

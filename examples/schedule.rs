@@ -5,7 +5,6 @@
 //! ```
 #![allow(clippy::print_stdout, reason = "the example prints its results")]
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::time::{Duration, SystemTime};
 
@@ -25,17 +24,17 @@ async fn main() -> Result<(), BoxError> {
     let schedule = Schedule::new("0 2 * * *", "Europe/Berlin")?;
     // A shutdown cancels a run in progress, and another instance repeats it.
     tokio::select! {
-        never = run_forever(&*lock, &schedule) => match never {},
+        never = run_forever(&*lock, &schedule) => never,
         result = tokio::signal::ctrl_c() => result?,
     }
     lock.close(Duration::from_secs(5)).await;
     Ok(())
 }
 
-async fn run_forever(lock: &dyn DistributedLock, schedule: &Schedule) -> Infallible {
+async fn run_forever(lock: &dyn DistributedLock, schedule: &Schedule) -> ! {
     loop {
         // `max_hold` cancels a run that hangs.
-        let request = Request::new("billing").max_hold(Duration::from_secs(3600));
+        let request = Request::new("billing").max_hold(Duration::from_hours(1));
         let delay = match lock.on_schedule(request, schedule, |_guard, at| bill(at)).await {
             // The other instance may still fail.
             Ok(run) if run.outcome == ScheduleOutcome::RunningElsewhere => RETRY_DELAY,

@@ -50,11 +50,16 @@ jobs:
           fetch-depth: 0 # The releases are built from history.
       - uses: ./.github/actions/setup
       - uses: mamba-org/setup-micromamba@v2
-      - if: matrix.part == 'current-servers'
+      - if: matrix.part == 'current-servers' || matrix.part == 'interop'
         uses: actions/setup-go@v5
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
+      - if: matrix.part == 'interop'
+        uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "25"
       - run: scripts/test.sh --full --strict ${{ matrix.part }}
 
   latest-dependencies:

@@ -1,6 +1,6 @@
 # Builds an image with the command-line tool. The build context is the root of the repository.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # For the `etcd` feature, first install protobuf-compiler and libprotobuf-dev.

@@ -6,8 +6,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
 
-# conda-forge has no Rust 1.95 for Apple silicon.
+# The latest Rust for which conda-forge has both targets. It is older than `rust-version`.
 CONDA_RUST=1.96
+# The features that lockkit uses, and that are still unstable in that version.
+LATER_FEATURES=never_type,result_option_map_or_default
 
 # install_target TARGET: puts a toolchain with the standard library of TARGET on PATH.
 install_target() {
@@ -22,6 +24,7 @@ install_target() {
                 --channel conda-forge "rust=$CONDA_RUST" "rust-std-$1=$CONDA_RUST"
         fi
         PATH=$prefix/bin:$PATH
+        export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zcrate-attr=feature($LATER_FEATURES)"
     elif command -v rustup >/dev/null; then
         rustup target add "$1"
     else
@@ -38,7 +41,7 @@ export TARGET_CC=$PWD/scripts/release/stub-cc.sh TARGET_AR=$PWD/scripts/release/
 for target; do
     install_target "$target"
     say "checking $target"
-    check=(unoptimized cargo check --locked --release --keep-going --target "$target")
+    check=(unoptimized cargo check --locked --release --keep-going --ignore-rust-version --target "$target")
     # The CLI and the shared suite are Unix-only.
     if [[ $target == *-windows-* ]]; then
         "${check[@]}" --package lockkit --all-features --lib

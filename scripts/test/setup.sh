@@ -33,28 +33,12 @@ install_venv() {
     python3 -m ensurepip --version >/dev/null 2>&1 || install_package python3-venv "Python's venv module"
 }
 
-# Debian's Go may be too old for the clients. It then fetches a newer toolchain from the module proxy.
-install_go() {
-    install_missing go golang-go
-    local wanted=go1.26.8 found module directory
-    found=$(go env GOVERSION)
-    if printf '%s\n' "${wanted%.*}" "$found" | sort --version-sort --check=quiet; then return 0; fi
-    say "$found is too old: go mod download golang.org/toolchain ($wanted)"
-    module=golang.org/toolchain@v0.0.1-$wanted.$(go env GOOS)-$(go env GOARCH)
-    go mod download "$module" || fail "could not download $wanted; install it and try again"
-    directory=$(go env GOMODCACHE)/$module
-    # Module archives do not store file modes.
-    chmod -R +x "$directory/bin" "$directory/pkg/tool"
-    unset GOROOT
-    export PATH=$directory/bin:$PATH
-}
-
+# Debian's Go, JDK and Maven are too old for the clients, so the script does not install them.
 install_foreign_clients() {
+    command -v go >/dev/null || fail "Go is missing; install Go 1.27 and try again"
+    command -v javac >/dev/null || fail "javac is missing; install JDK 25 and try again"
+    command -v mvn >/dev/null || fail "Maven is missing; install Maven 3.10 and try again"
     [ -e /usr/share/java/curator-recipes.jar ] || install_package libcurator-recipes-java Curator
-    install_missing javac default-jdk-headless
-    # The tests fetch Redisson with Maven, and redsync and the etcd client with Go.
-    install_missing mvn maven
-    install_go
     # The tests install redis-py and kazoo into temporary environments.
     install_venv
 }

@@ -5,8 +5,6 @@ libtest cannot ignore a test that has started, and a test's name does not list t
 This therefore recognizes the error with which conformance-tests reports a missing program.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -76,7 +76,7 @@ async fn dispatch(command: Command) -> Exit {
         Command::Run(args) => run::run(args).await,
         Command::Inspect(args) => inspect::inspect(args).await,
         Command::List(args) => list::list(args).await,
-        Command::Watch(args) => watch::watch(args).await.map(|never| match never {}),
+        Command::Watch(args) => watch::watch(args).await.map(|never| never),
         Command::Release(args) => release::release(args).await,
         Command::Jobs(args) => jobs::jobs(args).await,
         Command::Forget(args) => forget::forget(args).await,

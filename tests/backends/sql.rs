@@ -79,7 +79,7 @@ impl Subject for SqlBackend {
     }
 
     fn faults<'a>(&self, started: &'a Started, url: &ConnectUrl) -> Vec<Fault<'a>> {
-        self.faults.map(|faults| faults(started, &table(url))).unwrap_or_default()
+        self.faults.map_or_default(|faults| faults(started, &table(url)))
     }
 
     fn has_chaos_test(&self) -> bool {

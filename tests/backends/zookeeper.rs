@@ -100,7 +100,7 @@ impl Subject for ZookeeperBackend {
     }
 
     fn faults<'a>(&self, started: &'a Started, _: &ConnectUrl) -> Vec<Fault<'a>> {
-        self.faults.map(|faults| faults(started, "")).unwrap_or_default()
+        self.faults.map_or_default(|faults| faults(started, ""))
     }
 
     fn has_chaos_test(&self) -> bool {

@@ -2,3 +2,6 @@
 //!
 //! `--all-features` would also enable `ring`, which sqlx prefers to aws-lc-rs. The tests would then
 //! miss the TLS provider that most applications use.
+
+// Cargo would otherwise report the dependency as unused.
+use lockkit as _;

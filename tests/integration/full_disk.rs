@@ -149,6 +149,6 @@ fn sqlite() {
     let Some(disk) = SmallDisk::for_test("full_disk::sqlite", 8).unwrap() else { return };
     let attempts = run_with_full_disk(&disk, "sqlite:/dev/shm/locks.db", None, || {});
     attempts.assert_some_failed();
-    let last_error = attempts.last_error.map(|error| error.to_string()).unwrap_or_default();
+    let last_error = attempts.last_error.map_or_default(|error| error.to_string());
     assert!(last_error.contains("disk is full"), "{last_error}");
 }

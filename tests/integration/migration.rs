@@ -144,7 +144,7 @@ async fn an_outage_of_either_store_ends_the_guard_at_its_deadline() {
 async fn a_waiter_keeps_the_old_store_for_longer_than_a_ttl() {
     // Its polls alone would be too rare to renew the claim.
     let mut settings = Settings::default();
-    settings.poll = (Duration::from_secs(3600), Duration::from_secs(3600));
+    settings.poll = (Duration::from_hours(1), Duration::from_hours(1));
     let stores = Simulated::new(settings);
     let blocker = stores.new.acquire("k").await.unwrap();
     let waiter = tokio::spawn(stores.acquire(request().ttl(TTL)));
@@ -393,7 +393,7 @@ fn the_configuration_file_and_the_environment_select_a_migration() {
 }
 
 async fn runs_job(lock: &dyn DistributedLock, key: &str) -> bool {
-    let day = Duration::from_secs(24 * 3600);
+    let day = Duration::from_hours(24);
     lock.once_per(key, day, |_| async { Ok::<_, Error>(()) }).await.unwrap() == JobOutcome::Ran(())
 }
 

@@ -15,7 +15,7 @@ use lockkit_core::support::fnv1a;
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn at(time: &str) -> SystemTime {
     humantime::parse_rfc3339(&format!("2027-{time}Z")).unwrap()

@@ -9,7 +9,7 @@ use lockkit::{DistributedLock, Error, JobOutcome, Key, LockExt, LossReason, Requ
 use tokio::time::{Instant, advance, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 async fn run_job(lock: &TestLock) -> lockkit::Result<JobOutcome<()>> {
     lock.once_per("job", DAY, |_| async { Ok(()) }).await

@@ -25,7 +25,7 @@ impl DistributedLock for Wrapper {
 
 async fn check(lock: Wrapper) {
     lock.ping().await.unwrap();
-    let job = || lock.once_per("job", Duration::from_secs(3600), |_| async { Ok::<_, Error>(()) });
+    let job = || lock.once_per("job", Duration::from_hours(1), |_| async { Ok::<_, Error>(()) });
     assert_eq!(job().await.unwrap(), JobOutcome::Ran(()));
     assert!(matches!(job().await.unwrap(), JobOutcome::AlreadyDone { .. }));
     assert_eq!(lock.jobs("").await.unwrap().len(), 1);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_measure::{Faults, ExclusionChecker};
+use lockkit_measure::{ExclusionChecker, Faults};
 
 use crate::process::{Peer, Process};
 use crate::work::{LockEvent, Sample, Work};

@@ -67,7 +67,7 @@ fn build_java() -> Result<(), String> {
     run("java", "mvn", &["--quiet", "--batch-mode", "dependency:copy-dependencies", &jars])?;
     let jars = format!("{OUTPUT}/jars/*");
     let classes = format!("{OUTPUT}/classes");
-    let args = ["-proc:none", "-cp", &jars, "-d", &classes];
+    let args = ["--release", "25", "-cp", &jars, "-d", &classes];
     let sources = ["Client.java", "FlashSale.java", "Run.java", "Work.java", "Worker.java"];
     run("java", "javac", &[&args[..], &sources].concat())
 }

@@ -28,7 +28,7 @@ case_group! { "attempts";
 }
 
 const MINUTE: u64 = 60_000;
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 async fn succeed(_: Arc<Guard>) -> Result<()> {
     Ok(())

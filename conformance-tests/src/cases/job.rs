@@ -43,7 +43,7 @@ case_group! { "job";
 }
 
 /// A period that outlasts the case. One minute is one percent of it.
-pub(super) const PERIOD: Duration = Duration::from_secs(100 * 60);
+pub(super) const PERIOD: Duration = Duration::from_mins(100);
 
 /// Returns a request with the default timeout of `once_per`, which does not wait.
 pub(super) fn job_request(t: &Test, key: &str) -> Request {

@@ -214,8 +214,7 @@ impl Process {
         });
         result.map_err(|error| {
             let probe_error = probe_error
-                .map(|probe_error| format!("\nlast readiness probe: {probe_error}"))
-                .unwrap_or_default();
+                .map_or_default(|probe_error| format!("\nlast readiness probe: {probe_error}"));
             let log = self.launch.output(from);
             let log = log.trim_end();
             ServerError::new(format!(

@@ -115,7 +115,7 @@ impl Setup<'_> {
         let mut sellers = Sellers::default();
         let result = tokio::select! {
             result = self.run(protection, &mut sellers, &inventory) => result,
-            never = progress(protection.name(), self.options.stock, &inventory) => match never {},
+            never = progress(protection.name(), self.options.stock, &inventory) => never,
             () = tokio::time::sleep(BASE_TIMEOUT + TIMEOUT_PER_ITEM * self.options.stock) => {
                 Err("the round timed out".into())
             }
@@ -191,7 +191,7 @@ async fn wait_for_other_sale(inventory: &Inventory) -> Result<bool> {
 }
 
 /// Displays progress if stderr is a terminal.
-async fn progress(name: &str, stock: u32, inventory: &Inventory) -> std::convert::Infallible {
+async fn progress(name: &str, stock: u32, inventory: &Inventory) -> ! {
     if std::io::stderr().is_terminal() {
         loop {
             if let Ok(totals) = inventory.totals().await {

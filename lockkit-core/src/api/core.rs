@@ -33,7 +33,7 @@ use crate::util::{Mutex, Opaque};
 pub struct Core(pub(crate) Arc<Opaque<Inner>>);
 
 /// Notifications can be lost, so even a waiter that receives them must poll eventually.
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3600);
+const MAX_POLL_INTERVAL: Duration = Duration::from_hours(1);
 
 #[derive(Debug)]
 pub(crate) struct Inner {

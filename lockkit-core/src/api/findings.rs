@@ -126,7 +126,7 @@ impl Core {
         let mut findings = Vec::new();
         let mut explained: Vec<Arc<str>> = Vec::new();
         for core in self.parts().iter().chain([self]) {
-            let label = core.parent().map(|(_, label)| format!("{label}: ")).unwrap_or_default();
+            let label = core.parent().map_or_default(|(_, label)| format!("{label}: "));
             let reported = core.0.findings.reported.lock().clone();
             for finding in reported {
                 explained.push(format!("{label}{}", warning(&finding)).into());

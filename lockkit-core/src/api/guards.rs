@@ -162,7 +162,7 @@ mod tests {
         let mut guards = Guards::default();
         let mut losses = Losses::default();
         for key in 0..KEYS {
-            let request = Request::new(key.to_string()).ttl(Duration::from_secs(3600));
+            let request = Request::new(key.to_string()).ttl(Duration::from_hours(1));
             let guard = lock.acquire(request).await.unwrap();
             let polls = Arc::clone(&polls);
             let counted = poll_fn(move |_| {

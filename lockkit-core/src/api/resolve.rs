@@ -10,7 +10,7 @@ use crate::machine::{LeaseLength, Options};
 use crate::types::{Capabilities, Error, Key, LeaseKind, Mode, Request, Result};
 
 /// Longer than any realistic lease, and short enough not to overflow any store's time arithmetic.
-pub(crate) const MAX_LEASE: Duration = Duration::from_secs(366 * 24 * 3600);
+pub(crate) const MAX_LEASE: Duration = Duration::from_hours(366 * 24);
 
 /// Checks that `ttl` is within the backend's range and long enough for `stop_margin`, and that
 /// `op_timeout` is not zero.

@@ -11,7 +11,7 @@ use crate::machine::timing;
 use crate::util::fast_hash;
 
 /// Longer than any operation, and within the range of every platform's `Instant`.
-const MAX_TIMEOUT: Duration = Duration::from_secs(400 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(400 * 24);
 
 /// The end and the priority of one operation, which may take several requests.
 ///

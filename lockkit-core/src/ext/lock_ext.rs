@@ -289,7 +289,7 @@ pub trait LockExt: DistributedLock {
     /// use lockkit::{Error, JobOutcome, LockExt, Memory};
     ///
     /// let lock = Memory::new();
-    /// let day = Duration::from_secs(24 * 3600);
+    /// let day = Duration::from_hours(24);
     /// let report = || lock.once_per("nightly:lock:report", day, |_guard| async { Ok::<_, Error>(7) });
     /// assert_eq!(report().await?, JobOutcome::Ran(7));
     /// assert!(matches!(report().await?, JobOutcome::AlreadyDone { .. }));
@@ -372,7 +372,7 @@ pub trait LockExt: DistributedLock {
     ///
     /// let lock = Memory::new();
     /// let fail = |_guard| async { Err::<(), _>(Error::unavailable("the mail server is down")) };
-    /// assert!(lock.once_per("nightly:report", Duration::from_secs(86_400), fail).await.is_err());
+    /// assert!(lock.once_per("nightly:report", Duration::from_hours(24), fail).await.is_err());
     /// assert_eq!(lock.jobs("nightly:").await?[0].state, JobState::Failed);
     /// # Ok::<(), Error>(())
     /// # }).unwrap();

@@ -63,7 +63,7 @@ impl TestLock {
     }
 
     fn with_time(settings: Settings, time: Option<TokioTime>) -> Self {
-        let clock = time.map(|time| Scheduler::Tokio(Arc::new(time))).unwrap_or_default();
+        let clock = time.map_or_default(|time| Scheduler::Tokio(Arc::new(time)));
         let store = Arc::new(SharedStore { clock, ..SharedStore::default() });
         Self::register(Memory::from_store(store, false, settings), Arc::default())
     }

@@ -101,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_dropped_sleep_leaves_nothing_queued() {
-        let far = BootInstant::now() + Duration::from_secs(3600);
+        let far = BootInstant::now() + Duration::from_hours(1);
         let _ = tokio::time::timeout(Duration::from_millis(5), sleep_until(far)).await;
         let timers = background::get_or_start().unwrap().timers();
         assert!(!timers.has(far));

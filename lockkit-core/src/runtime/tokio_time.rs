@@ -13,7 +13,7 @@ use crate::types::BootInstant;
 use crate::util::Mutex;
 
 /// The longest sleep. It is beyond any test, and within the range of every platform's `Instant`.
-const MAX_SLEEP: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const MAX_SLEEP: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// Clocks that start at the real time and advance with a tokio runtime's clock.
 #[derive(Debug)]

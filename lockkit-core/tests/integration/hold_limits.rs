@@ -99,7 +99,7 @@ async fn the_key_is_free_soon_after_max_hold() {
 async fn min_hold_does_not_apply_to_an_unused_guard() {
     let fixture = fixture();
     let _busy = fixture.other.acquire("b").await.unwrap();
-    let long = Request::new("a").min_hold(Duration::from_secs(3600));
+    let long = Request::new("a").min_hold(Duration::from_hours(1));
     let both = LockExt::all(&*fixture.faulty, [long, Request::new("b").timeout(MS(50))]);
     assert!(both.await.unwrap_err().is_not_acquired());
     fixture.assert_free("a").await;
@@ -110,7 +110,7 @@ async fn min_hold_does_not_apply_to_an_unused_guard() {
 async fn an_unused_guard_does_not_cancel_min_hold_of_a_used_one() {
     let fixture = fixture();
     let _busy = fixture.other.acquire("b").await.unwrap();
-    let long = || Request::new("a").owner("o").min_hold(Duration::from_secs(3600));
+    let long = || Request::new("a").owner("o").min_hold(Duration::from_hours(1));
     let guard = fixture.faulty.acquire(long()).await.unwrap();
     let both = LockExt::all(&*fixture.faulty, [long(), Request::new("b").timeout(MS(50))]);
     assert!(both.await.unwrap_err().is_not_acquired());

@@ -29,7 +29,7 @@ async fn an_oversized_label_or_owner_is_refused_by_every_call() {
 
     let limit = Request::MAX_LABEL_BYTES;
     let oversized = || request().label("é".repeat(limit / 2) + "x");
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     let work = |_| async { Ok::<_, Error>(()) };
     assert_refused(lock.acquire(oversized()).await, limit);
     assert_refused(lock.try_acquire(oversized()).await, limit);
@@ -50,7 +50,7 @@ async fn an_endless_list_of_keys_is_refused() {
     let guards = lock.all(
         endless_keys()
             .take(MAX_KEYS_OF_ALL)
-            .map(|key| Request::new(key).ttl(Duration::from_secs(3600)).wait_forever()),
+            .map(|key| Request::new(key).ttl(Duration::from_hours(1)).wait_forever()),
     );
     assert_eq!(guards.await.unwrap().iter().count(), MAX_KEYS_OF_ALL);
 }

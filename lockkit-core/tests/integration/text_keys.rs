@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkit_core::fencing::FenceCheck;
 use lockkit_core::{Error, JobOutcome, Key, LockExt, Memory, Result, Which, blocking};
 
-const PERIOD: Duration = Duration::from_secs(3600);
+const PERIOD: Duration = Duration::from_hours(1);
 
 fn is_refused<T>(result: Result<T>) -> bool {
     matches!(result, Err(Error::Configuration(_)))

@@ -12,7 +12,7 @@ use crate::clients::*;
 
 const PARAMS: &str = "ttl=120s&op_timeout=9s";
 const RECORDS: &[u8] = b"t:\xFFlinger:";
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn restart(server: &Etcd) {
     server.process().kill().unwrap();

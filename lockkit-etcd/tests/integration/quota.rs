@@ -61,7 +61,7 @@ async fn locks_survive_a_full_database() {
 async fn jobs_can_be_read_in_a_full_database() {
     let server = start_with_quota();
     let lock = client(&[server.address()], "op_timeout=9s");
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     let call = || lock.once_per("daily", day, |_| async { Ok::<_, Error>(()) });
     assert_eq!(call().await.unwrap(), JobOutcome::Ran(()));
     fill(&server);
@@ -115,7 +115,7 @@ async fn a_failed_release_does_not_cost_another_lock() {
             fill(&server);
         } else {
             fill(&server);
-            let linger = job.linger(Duration::from_secs(3600), Deadline::after(LIMIT)).await;
+            let linger = job.linger(Duration::from_hours(1), Deadline::after(LIMIT)).await;
             linger.expect_err("`min_hold` was reported without being stored");
             drop(job);
         }

@@ -56,7 +56,7 @@ async fn jobs_work_on_a_server_that_allows_only_small_transactions() {
     let lock = client(&[server.address()], "op_timeout=9s");
     for key in ["a", "b"] {
         let work = async { Ok::<_, Error>(()) };
-        let outcome = lock.once_per(key, Duration::from_secs(3600), |_| work).await.unwrap();
+        let outcome = lock.once_per(key, Duration::from_hours(1), |_| work).await.unwrap();
         assert!(matches!(outcome, JobOutcome::Ran(_)), "{outcome:?}");
     }
     let jobs = lock.jobs("").await.unwrap();
@@ -96,7 +96,7 @@ async fn a_job_record_survives_its_client_and_a_restart() {
     let run = async || {
         let lock = client(&[server.address()], "op_timeout=9s");
         let request = Request::new("daily").timeout(Duration::from_secs(20));
-        let period = Duration::from_secs(24 * 3600);
+        let period = Duration::from_hours(24);
         let outcome = lock.once_per(request, period, |_| async { Ok::<_, Error>(()) }).await;
         assert!(lock.close(Duration::from_secs(20)).await);
         outcome.unwrap()

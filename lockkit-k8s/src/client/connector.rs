@@ -56,7 +56,7 @@ impl Connector {
     pub(crate) fn new(mut source: Source, core: Core) -> Result<Self> {
         let credentials = Credentials::load(&mut source, &core)?;
         let url = &credentials.config.cluster_url;
-        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        let port = url.port().map_or_default(|port| format!(":{port}"));
         let name = format!("{}{port}", url.host().unwrap_or_default());
         let token = credentials.token.clone();
         let state = Mutex::new(State { credentials, token, previous_token: None, pool: None });

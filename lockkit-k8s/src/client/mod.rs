@@ -259,9 +259,7 @@ impl Client {
         let copies = race(deadline.hedge_delay(), deadline.op_timeout(), send);
         let reply = deadline.limit(copies).await;
         let has_failed = matches!(&reply, Ok(Err(error)) if error.is_in_doubt());
-        let reply = reply
-            .unwrap_or_else(|_| Ok(Err(K8sError::unknown(timed_out()))))
-            .and_then(|reply| reply);
+        let reply = reply.unwrap_or_else(|_| Ok(Err(K8sError::unknown(timed_out())))).flatten();
         if reply.is_err()
             && self.last_response.lock().is_none_or(|at| at < sent)
             && let Some(connector) = self.connector()

@@ -158,6 +158,6 @@ mod tests {
             echo '{"status": {"token": "'$TOKEN'", "expirationTimestamp": "2999-01-01T00:00:00Z"}}'"#;
         let issued = run_script(script, TIMEOUT).unwrap();
         assert_eq!(issued.token.as_deref(), Some("abc"));
-        assert!(issued.lifetime > Some(Duration::from_secs(3600)));
+        assert!(issued.lifetime > Some(Duration::from_hours(1)));
     }
 }

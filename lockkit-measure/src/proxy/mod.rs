@@ -22,7 +22,7 @@ use event_loop::{Command, EventLoop, NewFilter};
 pub use types::{Counters, Disconnect, Filter, Item, Policy, Stale, Toward};
 
 /// Caps delays, so that adding one to an `Instant` cannot overflow.
-const MAX_DELAY: Duration = Duration::from_secs(86_400);
+const MAX_DELAY: Duration = Duration::from_hours(24);
 
 /// A fault-injecting proxy for one server, on a loopback port.
 ///

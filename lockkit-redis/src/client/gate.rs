@@ -338,7 +338,7 @@ impl Client {
             {
                 return Err(server_error(session.node.address(), error));
             }
-            replies.first().map(incarnation::sightings).unwrap_or_default()
+            replies.first().map_or_default(incarnation::sightings)
         };
         grace_period.observe(incarnation, &stored);
         Ok(grace_period)

@@ -68,7 +68,7 @@ impl Info {
 
     /// The value of a field, or an empty string if it is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
-        self.fields.get(name).map(String::as_str).unwrap_or_default()
+        self.fields.get(name).map_or_default(String::as_str)
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn diagnose(text: &str, command: Option<&str>) -> Option<(ErrorClass,
     let contains = |fragments: &[&str]| fragments.iter().any(|fragment| text.contains(fragment));
     let named_after = |prefix| {
         let name = quoted_name(&text, prefix).or(command);
-        name.map(|name| format!(" (`{}`)", name.to_ascii_uppercase())).unwrap_or_default()
+        name.map_or_default(|name| format!(" (`{}`)", name.to_ascii_uppercase()))
     };
     // Checked first, because this reply quotes the arguments, which can contain any text.
     if contains(&UNKNOWN_COMMAND) {

@@ -61,7 +61,7 @@ impl Keys {
     /// The key of the hash that lists the incarnations of a server. In a cluster, each `shard` has one in
     /// its first slot.
     pub(crate) fn servers(prefix: &Prefix, shard: Option<u16>) -> Vec<u8> {
-        let tag = shard.map(|slot| format!("{{{}}}", slot::tag_in(slot))).unwrap_or_default();
+        let tag = shard.map_or_default(|slot| format!("{{{}}}", slot::tag_in(slot)));
         [prefix.as_bytes(), &[HELPER_MARKER], b"servers", tag.as_bytes()].concat()
     }
 

@@ -45,7 +45,7 @@ impl Redisson {
 
     /// The arguments of `notify_redisson` in the scripts: the channel and the sharding flag.
     pub(crate) fn script_args(self, keys: &Keys) -> [Vec<u8>; 2] {
-        let channel = self.channels(keys).map(|[lock, _]| lock).unwrap_or_default();
+        let channel = self.channels(keys).map_or_default(|[lock, _]| lock);
         [channel, if self == Self::Sharded { "1" } else { "0" }.into()]
     }
 }

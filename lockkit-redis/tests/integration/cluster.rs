@@ -394,7 +394,7 @@ async fn a_release_with_min_hold_follows_a_migrating_slot() {
     let cluster = Cluster::start().unwrap();
     let holder = client(&cluster);
     let key = key_on(&cluster, 0);
-    let request = Request::new(&key).min_hold(Duration::from_secs(3600));
+    let request = Request::new(&key).min_hold(Duration::from_hours(1));
     let guard = holder.acquire(request).await.unwrap();
     let migration = cluster.begin_move(slot(&cluster, &key), 1).unwrap();
     guard.release().await.unwrap();

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn any_time_can_be_formatted() {
-        let text = with_age(SystemTime::now() - Duration::from_secs(3600));
+        let text = with_age(SystemTime::now() - Duration::from_hours(1));
         assert!(text.contains("Z, 1h ") && text.ends_with(" ago"), "{text}");
         let text = with_age(SystemTime::UNIX_EPOCH + LATEST * 2);
         assert!(text.starts_with("9999-12-31T23:59:59.999Z, "), "{text}");

@@ -125,7 +125,7 @@ impl Child {
 
     /// The termination signals that were ever sent to the [witness](super::witness), if there is one.
     pub(crate) fn witnessed_signals(&self) -> Vec<Signal> {
-        self.witness.map(signals::pending).unwrap_or_default()
+        self.witness.map_or_default(signals::pending)
     }
 
     /// Replaces [`Launch::deadline`].

@@ -5,7 +5,6 @@
 //!
 //! `setpriv` could set the parent-death signal too, but it is not installed everywhere.
 
-use std::convert::Infallible;
 use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io::ErrorKind;
@@ -92,12 +91,13 @@ fn exec_without_shell(
     file: &Path,
     command: &OsStr,
     args: impl Iterator<Item = OsString>,
-) -> std::io::Result<Infallible> {
+) -> std::io::Result<!> {
     // Rust ignores SIGPIPE, which the command would inherit. A handler is reset to the default instead.
     signal_hook::flag::register(Signal::PIPE.as_raw(), Arc::default())?;
     let words = std::iter::once(command.to_owned()).chain(args);
     let words = words.map(|word| CString::new(word.as_bytes())).collect::<Result<Vec<_>, _>>()?;
-    Ok(nix::unistd::execv(&CString::new(file.as_os_str().as_bytes())?, &words)?)
+    let Err(error) = nix::unistd::execv(&CString::new(file.as_os_str().as_bytes())?, &words);
+    Err(error.into())
 }
 
 /// Whether `/proc` shows that the unreaped `shim` could not execute the command.

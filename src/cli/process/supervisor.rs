@@ -171,7 +171,7 @@ fn wait_readable<const N: usize>(descriptors: [impl AsFd; N], deadline: BootInst
         descriptors.each_ref().map(|descriptor| PollFd::new(descriptor, PollFlags::IN));
     let _ = rustix::io::retry_on_intr(|| {
         // Some systems reject a timeout of more than `i32::MAX` milliseconds.
-        let timeout = deadline.since(BootInstant::now()).min(Duration::from_secs(3600));
+        let timeout = deadline.since(BootInstant::now()).min(Duration::from_hours(1));
         poll(&mut polled, Timespec::try_from(timeout).ok().as_ref())
     });
     polled.map(|descriptor| !descriptor.revents().is_empty())

@@ -89,7 +89,7 @@ impl Subject for RedisBackend {
     }
 
     fn faults<'a>(&self, started: &'a Started, _: &ConnectUrl) -> Vec<Fault<'a>> {
-        self.faults.map(|faults| faults(started, "")).unwrap_or_default()
+        self.faults.map_or_default(|faults| faults(started, ""))
     }
 
     /// Sentinel and Cluster clients discover server addresses at run time.

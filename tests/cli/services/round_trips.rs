@@ -76,7 +76,6 @@ fn job<'a>(period: &'a str, key: &'a str) -> [&'a str; 6] {
 }
 
 /// `plain` is the limit for a command that is not a job.
-#[expect(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 fn check(url: &str, server: SocketAddr, plain: u32) {
     let cli = Cli::new(url);
     for number in 0..JOBS {
@@ -97,6 +96,7 @@ fn check(url: &str, server: SocketAddr, plain: u32) {
                 break;
             }
         }
+        // `--nocapture` shows the counts.
         println!("{url}: {}: {counted} round trips", args.join(" "));
         // Every command needs a check of the store and a request of its own.
         assert!((2..=limit).contains(&counted), "{args:?}: {counted} round trips, not {limit}");

@@ -18,7 +18,7 @@ use lockkit_core::support::{BackendError, Outcome};
 const KEY: &str = "sync:postgres://app:hunter2@db/shop";
 const MASKED: &str = "sync:postgres://app:***@db/shop";
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn key() -> Key {
     Key::new(KEY).unwrap()

@@ -311,7 +311,7 @@ impl Redis {
     /// # Errors
     /// See [`command`](Self::command).
     pub fn role(&self) -> Result<String> {
-        Ok(self.command(&["ROLE"])?.members().first().map(Reply::text).unwrap_or_default())
+        Ok(self.command(&["ROLE"])?.members().first().map_or_default(Reply::text))
     }
 
     /// Waits until this server is replicating from `primary` and receives its writes without delay.
@@ -331,7 +331,7 @@ impl Redis {
         let connected = matches!(&role.texts()[..], [kind, _, source_port, state, ..]
             if kind == "slave" && *source_port == port && state == "connected");
         let primary_role = primary.command(&["ROLE"])?;
-        let replicas = primary_role.members().get(2).map(Reply::members).unwrap_or_default();
+        let replicas = primary_role.members().get(2).map_or_default(Reply::members);
         let listed = replicas.iter().any(|replica| replica.texts().get(1) == Some(&replica_port));
         if connected && listed {
             return Ok(());

@@ -317,5 +317,6 @@ impl Sentinels {
 /// Converts a flat list of alternating names and values into a map.
 fn fields(reply: &Reply) -> BTreeMap<String, String> {
     let texts = reply.texts();
-    texts.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()
+    let (pairs, _) = texts.as_chunks();
+    pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect()
 }

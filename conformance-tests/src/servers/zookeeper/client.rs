@@ -183,9 +183,9 @@ fn password(session: i64) -> [u8; 16] {
     const MASK: i64 = (1 << 48) - 1;
     let mut state = (session ^ SECRET ^ FACTOR) & MASK;
     let mut password = [0; 16];
-    for chunk in password.chunks_exact_mut(4) {
+    for chunk in password.as_chunks_mut().0 {
         state = state.wrapping_mul(FACTOR).wrapping_add(0xB) & MASK;
-        chunk.copy_from_slice(&((state >> 16) as i32).to_le_bytes());
+        *chunk = ((state >> 16) as i32).to_le_bytes();
     }
     password
 }

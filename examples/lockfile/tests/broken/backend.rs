@@ -51,7 +51,7 @@ const STORED_KEY_LENGTH: usize = 60;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const FOREVER: Duration = Duration::from_secs(86_400);
+const FOREVER: Duration = Duration::from_hours(24);
 
 static POOL: Mutex<Vec<Arc<Client>>> = Mutex::new(Vec::new());
 

@@ -146,7 +146,7 @@ async fn every_metric_has_the_expected_value() {
     assert_eq!(scraped.value("lockkit_held", "redis"), 0.0);
 
     // A job that fails, succeeds and is then done.
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     let fail = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
     lock.once_per("report", day, fail).await.unwrap_err();
     for _ in 0..2 {

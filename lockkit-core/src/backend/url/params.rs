@@ -162,7 +162,7 @@ impl Params {
     /// [`Error::Configuration`] for any other value.
     pub fn connect_timeout(&mut self) -> Result<Option<Duration>> {
         /// Keeps deadline arithmetic from overflowing.
-        const MAX: Duration = Duration::from_secs(24 * 3600);
+        const MAX: Duration = Duration::from_hours(24);
         let name = "connect_timeout";
         let Some(text) = self.text(name)? else { return Ok(None) };
         let seconds = text.parse().map(Duration::from_secs);

@@ -269,8 +269,8 @@ impl<T> Policy<T> {
         let most_urgent =
             if id.priority == Priority::Poll { Priority::Poll } else { Priority::Renewal };
         for requests in &mut self.in_flight[most_urgent as usize..=id.priority as usize] {
-            while requests.front().is_some_and(|request| request.sent < overtaken_before) {
-                self.overtaken.extend(requests.pop_front().map(|request| request.number));
+            while let Some(request) = requests.pop_front_if(|first| first.sent < overtaken_before) {
+                self.overtaken.insert(request.number);
             }
         }
     }

@@ -97,7 +97,7 @@ fn run_steps(claims: &[Claim], steps: &[Step], allowed: impl Fn(&[Mode]) -> bool
         assert!(allowed(&held), "held together: {held:?}");
     }
     // All holders and waiters eventually expire.
-    assert_eq!(store.entries(now + Duration::from_secs(3600)), 0);
+    assert_eq!(store.entries(now + Duration::from_hours(1)), 0);
 }
 
 fn readers_and_writers(held: &[Mode]) -> bool {

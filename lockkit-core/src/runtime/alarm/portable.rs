@@ -33,7 +33,7 @@ impl Listener {
             let left = BootInstant::from_nanos(at).since(BootInstant::now());
             // Long sleeps are split, because tokio's timer has a maximum duration.
             tokio::select! {
-                () = tokio::time::sleep(left.min(Duration::from_secs(3600))) => {
+                () = tokio::time::sleep(left.min(Duration::from_hours(1))) => {
                     if BootInstant::now().as_nanos() >= at { return }
                 }
                 _ = self.0.changed() => {}

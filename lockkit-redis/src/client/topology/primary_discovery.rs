@@ -82,9 +82,9 @@ fn parse_epoch(description: &Value) -> Option<u64> {
 /// Looks up `name` in a flat array of alternating names and values.
 pub(super) fn field(description: &Value, name: &str) -> Option<String> {
     let Value::Array(parts) = description else { return None };
-    let mut pairs = parts.chunks_exact(2);
-    let pair = pairs.find(|pair| reply::text(&pair[0]).is_ok_and(|found| found == name));
-    reply::text(&pair?[1]).ok()
+    let (pairs, _) = parts.as_chunks();
+    let [_, value] = pairs.iter().find(|[key, _]| reply::text(key).is_ok_and(|key| key == name))?;
+    reply::text(value).ok()
 }
 
 /// Tracks the report that the client currently accepts.

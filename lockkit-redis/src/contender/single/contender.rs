@@ -180,7 +180,7 @@ impl SingleContender {
     }
 
     async fn renew_individually(&mut self, deadline: Deadline) -> Result<Renewal> {
-        let fence = self.fence.map(|fence| fence.to_string()).unwrap_or_default();
+        let fence = self.fence.map_or_default(|fence| fence.to_string());
         let args =
             vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
         let sent = BootInstant::now();

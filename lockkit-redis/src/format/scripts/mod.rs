@@ -133,7 +133,7 @@ pub(crate) fn linger_args(
     fence: Option<u64>,
 ) -> Vec<Vec<u8>> {
     let [channel, sharded] = redisson.script_args(keys);
-    let fence = fence.map(|fence| fence.to_string()).unwrap_or_default();
+    let fence = fence.map_or_default(|fence| fence.to_string());
     let remaining = millis(remaining).to_string();
     vec![token.to_string().into(), remaining.into(), channel, sharded, fence.into(), keys.channel()]
 }

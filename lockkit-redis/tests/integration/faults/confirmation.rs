@@ -10,7 +10,7 @@ use super::*;
 
 const PARAMS: &str = "wait_replicas=1&wait_timeout=60s&stored_reentrancy=true";
 const TTL: Duration = Duration::from_secs(60);
-const MIN_HOLD: Duration = Duration::from_secs(3_600);
+const MIN_HOLD: Duration = Duration::from_hours(1);
 
 /// The timeout of a request that is expected to fail.
 const SHORT: Duration = Duration::from_millis(300);

@@ -11,7 +11,7 @@ use lockkit_redis::RedisLock;
 use crate::helpers::multi_server::TEST_TIMEOUT;
 
 /// No renewal is due during a test, so only a verification can reveal a loss.
-const LONG_TTL: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_hours(1);
 
 /// Makes the period outlast the test.
 const LONG_PERIOD: &str = "grace_period=1h";

@@ -12,7 +12,7 @@ use lockkit_redis::RedisLock;
 
 /// Runs an empty job that is due once a day.
 pub(crate) async fn run_daily_job(lock: &RedisLock, key: &str) -> Result<JobOutcome<()>> {
-    lock.once_per(key, Duration::from_secs(86_400), |_| async { Ok(()) }).await
+    lock.once_per(key, Duration::from_hours(24), |_| async { Ok(()) }).await
 }
 
 /// Returns the server's keys, except the permanent record of its incarnations.

@@ -52,7 +52,7 @@ impl Fixture {
             fetch.args(["-q", "-B", "dependency:copy-dependencies"]).current_dir(source);
             run(fetch.arg(format!("-DoutputDirectory={}", output.display()))).await;
             let mut compile = Command::new("javac");
-            compile.args(["-proc:none", "-cp", &classpath, "Peer.java", "-d"]).arg(&output);
+            compile.args(["--release", "25", "-cp", &classpath, "Peer.java", "-d"]).arg(&output);
             run(compile.current_dir(source)).await;
         };
         BUILT.get_or_init(|| build).await;

@@ -96,9 +96,8 @@ async fn is_usable(conn: &mut Connection, table: &TableName) -> bool {
         return false;
     }
     let expected = conn.properties.server_id;
-    let is_same = |dialect| {
-        expected.map(|id| format!(" AND {} = {id}", server_id(dialect))).unwrap_or_default()
-    };
+    let is_same =
+        |dialect| expected.map_or_default(|id| format!(" AND {} = {id}", server_id(dialect)));
     let query = match conn.driver {
         DriverConnection::Postgres { .. } => {
             let is_primary = postgres_is_primary(conn.core.is_read_only());

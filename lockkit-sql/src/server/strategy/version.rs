@@ -119,7 +119,7 @@ impl LockStrategy for VersionStrategy {
             if !row.is_held || !is_selected(which, row.version, row.token) {
                 return Ok(false);
             }
-            let token = required_token(which).map(|token| token.to_string()).unwrap_or_default();
+            let token = required_token(which).map_or_default(|token| token.to_string());
             let args = [
                 bind_key(key),
                 ("version", Value::Int(row.version)),

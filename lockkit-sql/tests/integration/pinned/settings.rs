@@ -38,7 +38,7 @@ async fn a_lock_may_last_for_a_month() {
     for server in Db::start_both() {
         for strategy in PINNED_STRATEGIES {
             let client = server.client(&format!("strategy={strategy}"));
-            let month = request().ttl(Duration::from_secs(30 * 24 * 3600));
+            let month = request().ttl(Duration::from_hours(30 * 24));
             client.acquire(month).await.expect(strategy).release().await.expect(strategy);
         }
     }

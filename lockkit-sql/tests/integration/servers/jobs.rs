@@ -9,7 +9,7 @@ use lockkit_sql::{SqlLock, Strategy, mysql_schema, postgres_schema};
 
 use crate::common::server::*;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 async fn run(lock: &SqlLock, request: impl Into<Request>) -> Result<JobOutcome<()>> {
     lock.once_per(request.into(), DAY, |_| async { Ok(()) }).await

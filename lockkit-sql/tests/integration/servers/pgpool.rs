@@ -11,7 +11,7 @@ use crate::common::server::*;
 
 const PGPOOL: Program = Program { name: "pgpool", package: "pgpool2" };
 const TTL: Duration = Duration::from_secs(4);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Pgpool {
     process: Process,

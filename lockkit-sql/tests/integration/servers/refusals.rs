@@ -15,7 +15,7 @@ use crate::common::server::*;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PARAMS: &str = "op_timeout=10s";
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The strategies whose locks are in their table, with its default name.
 const TABLE_STRATEGIES: [(&str, &str); 3] =

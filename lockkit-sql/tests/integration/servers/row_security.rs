@@ -9,7 +9,7 @@ use lockkit_sql::SqlLock;
 use crate::common::server::*;
 
 async fn run_job(lock: &SqlLock, key: &str) -> Result<JobOutcome<()>> {
-    lock.once_per(key, Duration::from_secs(3600), |_| async { Ok(()) }).await
+    lock.once_per(key, Duration::from_hours(1), |_| async { Ok(()) }).await
 }
 
 fn connect(server: &Postgres, user: &str) -> SqlLock {

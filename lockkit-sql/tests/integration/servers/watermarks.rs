@@ -98,7 +98,7 @@ async fn poolers_schemas_and_application_pools_work_without_server_errors() {
         let mut options = SqlOptions::default();
         options.schema = schema.map(str::to_owned);
         let direct = SqlLock::from_postgres_pool(&pool, Settings::default(), options).unwrap();
-        let schema = schema.map(|schema| format!("&schema={schema}")).unwrap_or_default();
+        let schema = schema.map_or_default(|schema| format!("&schema={schema}"));
         let pooled = client(&format!("{}?op_timeout=5s{schema}", pooler.url()));
         assert_shared(&direct, &pooled).await;
         assert_eq!(pooled.administer().watermark(&name()).await.unwrap(), MAX);
@@ -326,8 +326,7 @@ async fn jobs_are_listed_although_a_page_of_reads_exceeds_the_timeout() {
     let keys: Vec<_> = (10..26).map(|number| format!("job{number}")).collect();
     for key in &keys {
         let work = |_| async { Ok::<_, Error>(()) };
-        let _ =
-            lock.once_per(generous_request(key), Duration::from_secs(3600), work).await.unwrap();
+        let _ = lock.once_per(generous_request(key), Duration::from_hours(1), work).await.unwrap();
     }
     db.sql(
         "RENAME TABLE lockkit_claims_watermarks TO records; \

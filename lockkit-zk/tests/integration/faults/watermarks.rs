@@ -83,7 +83,7 @@ async fn a_job_record_survives_its_client_and_a_restart() {
     let run = async || {
         let lock = client(&[server.address()], LONG_TIMEOUTS);
         let request = Request::new("daily").timeout(Duration::from_secs(20));
-        let period = Duration::from_secs(24 * 3600);
+        let period = Duration::from_hours(24);
         let outcome = lock.once_per(request, period, |_| async { Ok::<_, Error>(()) }).await;
         assert!(lock.close(Duration::from_secs(20)).await);
         outcome.unwrap()

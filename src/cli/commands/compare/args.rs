@@ -173,7 +173,7 @@ pub(crate) enum WorkloadKind {
     Crash,
 }
 
-pub(super) const MAX_FAULT_TTL: Duration = Duration::from_secs(3600);
+pub(super) const MAX_FAULT_TTL: Duration = Duration::from_hours(1);
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = parsers::nonzero_duration(text)?;

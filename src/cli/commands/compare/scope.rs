@@ -25,7 +25,7 @@ pub(super) fn describe(
         };
         let (done, not_done) = aspects(before, service, comparisons);
         let former = renamed.iter().find(|(_, new)| new == name);
-        let former = former.map(|(old, _)| format!(", formerly {old}")).unwrap_or_default();
+        let former = former.map_or_default(|(old, _)| format!(", formerly {old}"));
         compared.push(format!("{name}{former} ({})", done.join(", ")));
         if !not_done.is_empty() {
             omitted.push(format!("{name} ({})", not_done.join(", ")));

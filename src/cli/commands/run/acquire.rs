@@ -1,7 +1,6 @@
 //! Connects and acquires the lock. A signal cancels either step without leaving a lock or a wait
 //! queue entry in the store.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::{Error, Guard, Key, LockExt};
@@ -69,14 +68,14 @@ pub(crate) async fn acquire(
     let result = tokio::select! {
         biased;
         signal = signals.next() => Err(Exit::signal(signal, "waiting for the key")),
-        never = report_progress(lock, args, key) => match never {},
+        never = report_progress(lock, args, key) => never,
         result = acquire_or_begin_job(lock, args, key, target) => result,
     };
     let failure = match result {
         Ok(acquired) => {
             let key = acquired.guard().key();
             let fence = acquired.guard().fence();
-            let fence = fence.map(|n| format!(" with fencing token {n}")).unwrap_or_default();
+            let fence = fence.map_or_default(|n| format!(" with fencing token {n}"));
             args.log(format_args!(
                 "acquired `{key}`{fence} after {:.1?}",
                 start.elapsed(),
@@ -124,7 +123,7 @@ async fn acquire_or_begin_job(
 
 /// While waiting, prints the current holder at the interval that `--heartbeat` sets. Without that
 /// flag, prints the holder once, on a terminal or with `--verbose`.
-async fn report_progress(lock: &LockClient, args: &RunArgs, key: &Key) -> Infallible {
+async fn report_progress(lock: &LockClient, args: &RunArgs, key: &Key) -> ! {
     let start = Instant::now();
     if args.heartbeat.is_some() || args.shows_status() {
         loop {

@@ -2,8 +2,6 @@
 
 pub(crate) mod args;
 
-use std::convert::Infallible;
-
 use crate::Error;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -13,7 +11,7 @@ use crate::cli::output::stdout::{check_reader, print, print_json};
 use crate::cli::store::key_state::KeyState;
 use crate::cli::store::{self, misplaced};
 
-pub(crate) async fn watch(args: WatchArgs) -> Result<Infallible, Exit> {
+pub(crate) async fn watch(args: WatchArgs) -> Result<!, Exit> {
     let key = misplaced::key(&args.key)?;
     let lock = store::connect_to_list(&args.store).await?;
     let mut ticks = interval(args.every);

@@ -47,8 +47,8 @@ pub(super) fn check_since<S>(
     }
 }
 
-#[expect(clippy::print_stdout, reason = "a failed test shows which release it had reached")]
 fn open_data_of(release: &'static Release, configurations: &[Configuration]) {
+    // A failed test then shows which release it had reached.
     println!("opening the data of {release:?}");
 
     // The configurations share a server, so the release writes to all of them first.

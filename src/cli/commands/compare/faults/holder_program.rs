@@ -1,7 +1,6 @@
 //! The program of a holder process: acquires one key in a loop, works under it, and reports what it
 //! observes. It releases its lock and exits when its input ends.
 
-use std::convert::Infallible;
 use std::io::Write;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -60,7 +59,7 @@ pub(crate) fn main() -> ExitCode {
         });
         tokio::select! {
             () = contend(&lock, &config, input) => {}
-            never = report_grace_periods(&lock) => match never {},
+            never = report_grace_periods(&lock) => never,
         }
         lock.close(CLOSE_TIMEOUT).await;
     });
@@ -69,7 +68,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// An acquire that outlasts a grace period returns no error, so the client is polled.
-async fn report_grace_periods(lock: &LockClient) -> Infallible {
+async fn report_grace_periods(lock: &LockClient) -> ! {
     loop {
         let from = now();
         let left = lock.core().grace_periods_left().min();

@@ -106,7 +106,7 @@ impl Network {
         for Address { host, port } in &template.hosts {
             // A host that does not resolve is as unreachable through its proxy as without.
             let found = tokio::net::lookup_host((host.as_str(), *port)).await;
-            servers.push(found.map(Iterator::collect).unwrap_or_default());
+            servers.push(found.map_or_default(Iterator::collect));
         }
         let network = Self { template, servers };
         let route = network.route().map_err(proxy_failed)?;

@@ -170,7 +170,7 @@ impl Trial<'_, '_> {
         });
         found.await.flatten().ok_or_else(|| {
             let cause = self.holders.iter().find_map(Holder::last_error);
-            let cause = cause.map(|error| format!(": {error}")).unwrap_or_default();
+            let cause = cause.map_or_default(|error| format!(": {error}"));
             format!("the holders could not use the lock before the fault{cause}")
         })
     }

@@ -67,7 +67,7 @@ async fn kill_and_recover(
     let started = || (holder.last_grant().is_some() || holder.has_failed()).then_some(());
     wait_until(START_TIMEOUT, started).await;
     let Some(grant) = holder.last_grant() else {
-        let cause = holder.last_error().map(|error| format!(": {error}")).unwrap_or_default();
+        let cause = holder.last_error().map_or_default(|error| format!(": {error}"));
         let reason = format!("the holder process failed to acquire its lock{cause}");
         return Err(Exit::new(exit::UNAVAILABLE, reason));
     };

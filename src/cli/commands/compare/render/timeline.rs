@@ -28,7 +28,7 @@ fn row(history: &fault_report::Timeline, holder: usize) -> Row {
     let label = format!("holder {}{suffix}", holder + 1);
     let mut row = Row { label, bars: Vec::new(), marks: Vec::new() };
     for hold in history.holds.iter().filter(|hold| hold.holder == holder) {
-        let token = hold.fence.map(|fence| format!(", fencing token {fence}")).unwrap_or_default();
+        let token = hold.fence.map_or_default(|fence| format!(", fencing token {fence}"));
         row.bars.push(bar(BarKind::Held, (hold.from_ms, hold.until_ms), &format!("held{token}")));
         let others = history.holds.iter().filter(|other| other.holder != holder);
         let overlaps = others.filter_map(|other| overlap(hold, other));
