@@ -360,6 +360,14 @@ impl ClaimOps for FaultyContender {
         self.injector.run(Op::Linger, deadline, self.inner.linger(remaining, deadline), kept).await
     }
 
+    fn can_withdraw(&self) -> bool {
+        self.inner.can_withdraw()
+    }
+
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.inner.withdraw(deadline).await
+    }
+
     fn stored_tokens(&self) -> Vec<Token> {
         self.inner.stored_tokens()
     }

@@ -11,9 +11,9 @@ use super::fence_order::FenceFloor;
 use super::reentry::ExplicitOptions;
 use super::weakened::Expectation;
 use crate::driver::{Collected, LiveClaim};
-use crate::machine::{Input, Status, UnfinishedWait};
+use crate::machine::{Input, Status};
 use crate::runtime::Scheduler;
-use crate::types::{Error, Key, Result, Wait};
+use crate::types::{Error, Key, Result, Token, Wait};
 
 /// The future returned by [`acquire`](crate::LockExt::acquire). It is `'static` and `Unpin`.
 ///
@@ -36,11 +36,23 @@ struct PendingClaim {
     floor: FenceFloor,
     expectation: Option<Box<Expectation>>,
     explicit: ExplicitOptions,
-    /// The same request with another claim token. It starts only if `live` is withdrawn.
-    spare: Option<Box<Acquire>>,
+    /// Identifies the caller, if `live` is exchanged for another claim.
+    caller: Token,
 }
 
 impl PendingClaim {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Guard>> {
+        loop {
+            match ready!(self.live.poll_acquire(self.caller, cx))? {
+                Collected::Held(handle) => return Poll::Ready(Ok(Guard(handle))),
+                Collected::Moved(live) => {
+                    self.floor.move_to(live.claim.token);
+                    self.live = live;
+                }
+            }
+        }
+    }
+
     /// Warns if the grant is weaker than the request, or its fencing token is out of order.
     fn check(self, guard: &Guard) {
         if let Some(expectation) = &self.expectation {
@@ -62,34 +74,13 @@ impl Acquire {
         expectation: Option<Box<Expectation>>,
         explicit: ExplicitOptions,
     ) -> Self {
-        Self(State::Pending(PendingClaim { live, floor, expectation, explicit, spare: None }))
+        let caller = live.claim.token;
+        Self(State::Pending(PendingClaim { live, floor, expectation, explicit, caller }))
     }
 
     /// An acquire that fails because its request is invalid.
     pub(super) fn invalid(error: Error) -> Self {
         Self(State::Invalid(error))
-    }
-
-    /// Adds the spare that `create` returns, if the claim could need one.
-    pub(super) fn with_spare(mut self, create: impl FnOnce() -> Self) -> Self {
-        if let State::Pending(pending) = &mut self.0
-            && pending.live.needs_spare()
-        {
-            pending.live.handle(Input::HasSpare);
-            pending.spare = Some(Box::new(create()));
-        }
-        self
-    }
-
-    fn switch_to_spare(&mut self, wait: Box<UnfinishedWait>) {
-        if let State::Pending(pending) = &mut self.0
-            && let Some(spare) = pending.spare.take()
-        {
-            *self = *spare;
-        }
-        if let Some(live) = self.live() {
-            live.handle(Input::Continue(wait));
-        }
     }
 
     pub(crate) fn live(&self) -> Option<&Arc<LiveClaim>> {
@@ -167,15 +158,8 @@ impl Future for Acquire {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.ensure_valid()?;
-        let Some(live) = self.live() else { return Poll::Pending };
-        let result = match ready!(live.poll_acquire(cx)) {
-            Ok(Collected::Held(handle)) => Ok(Guard(handle)),
-            Ok(Collected::Withdrawn(wait)) => {
-                self.switch_to_spare(wait);
-                return self.poll(cx);
-            }
-            Err(error) => Err(error),
-        };
+        let State::Pending(pending) = &mut self.0 else { return Poll::Pending };
+        let result = ready!(pending.poll(cx));
 
         if let State::Pending(pending) = self.complete()
             && let Ok(guard) = &result
@@ -188,8 +172,8 @@ impl Future for Acquire {
 
 impl Drop for Acquire {
     fn drop(&mut self) {
-        if let Some(live) = self.live() {
-            live.cancel();
+        if let State::Pending(pending) = &self.0 {
+            pending.live.cancel(pending.caller);
         }
     }
 }

@@ -47,6 +47,12 @@ impl FenceFloor {
         Self { floor: None, ..self }
     }
 
+    /// For a caller that has taken over another claim, which may be older than the floor.
+    pub(super) fn move_to(&mut self, token: Token) {
+        self.token = token;
+        self.floor = None;
+    }
+
     /// Warns if the fencing token of `guard` is too low, and otherwise records it.
     pub(super) fn check(self, guard: &Guard) {
         // A re-entry returns a guard of the owner's first claim.

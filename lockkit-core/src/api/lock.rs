@@ -126,7 +126,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Acquires a lock. Every acquire passes through this method, so a wrapper can observe or change
     /// it here. [`LockExt::acquire`] describes its errors and cancel safety.
     fn acquire_with(&self, request: Request) -> Acquire {
-        self.core().acquire_with_spare(request, |claim| self.contend(claim))
+        self.core().acquire(request, |claim| self.contend(claim))
     }
 
     /// Closes connections and sessions. The default implementation does nothing. Applications call

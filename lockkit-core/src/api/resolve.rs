@@ -115,6 +115,8 @@ pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)>
         poll: settings.poll,
         may_go_quiet: settings.may_go_quiet(),
         store_has_queue: capabilities.fair,
+        can_withdraw: false,
+        label: if capabilities.fair { claim.label.clone() } else { None },
         is_held_by_connection: capabilities.lease == LeaseKind::Connection,
         stored_owner: if capabilities.stored_reentrancy { claim.owner.clone() } else { None },
         resumes: false,

@@ -31,20 +31,6 @@ impl Core {
         self.start_claim(request, None, contend)
     }
 
-    /// Like [`acquire`](Self::acquire), but a waiter that may have to leave a FIFO store's queue gets a
-    /// spare claim. It is created now, because the future does not borrow the backend.
-    pub(super) fn acquire_with_spare(
-        &self,
-        request: Request,
-        contend: impl Fn(Claim) -> Box<dyn Contender>,
-    ) -> Acquire {
-        if !self.capabilities().fair {
-            return self.acquire(request, contend);
-        }
-        let acquire = self.acquire(request.clone(), &contend);
-        acquire.with_spare(|| self.acquire(request, contend))
-    }
-
     /// With a `ticket`, the claim resumes the detached claim that it describes.
     pub(super) fn start_claim(
         &self,

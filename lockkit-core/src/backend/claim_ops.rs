@@ -127,6 +127,22 @@ pub trait ClaimOps: Send + Sized + 'static {
     /// client is releasing it. A backend whose waiters read before they write can skip that read.
     fn expect_grant(&mut self) {}
 
+    /// Returns whether the backend implements [`withdraw`](Self::withdraw).
+    fn can_withdraw(&self) -> bool {
+        false
+    }
+
+    /// Removes a waiting claim from the store's queue, so that its next attempt joins at the end. It lets
+    /// a client with many waiters keep the queue short.
+    ///
+    /// The engine repeats a call that fails before it sends another attempt. Unlike with
+    /// [`release`](Self::release), a delayed copy of the request must have no effect on that attempt.
+    fn withdraw(&mut self, deadline: Deadline) -> impl Future<Output = Result<()>> + Send {
+        let _ = deadline;
+        let message = "the backend declares `can_withdraw`, but does not implement `withdraw`";
+        ready(Err(Error::configuration(message)))
+    }
+
     /// Converts to the trait object that the engine calls.
     fn into_contender(self) -> Box<dyn Contender> {
         Box::new(Erased(self))

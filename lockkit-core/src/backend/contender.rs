@@ -50,6 +50,12 @@ pub trait Contender: sealed::Sealed + Debug + Send + 'static {
 
     /// See [`ClaimOps::expect_grant`].
     fn expect_grant(&mut self);
+
+    /// See [`ClaimOps::can_withdraw`].
+    fn can_withdraw(&self) -> bool;
+
+    /// See [`ClaimOps::withdraw`].
+    fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()>;
 }
 
 mod sealed {
@@ -118,5 +124,14 @@ impl<T: ClaimOps> Contender for Erased<T> {
 
     fn expect_grant(&mut self) {
         self.0.expect_grant();
+    }
+
+    fn can_withdraw(&self) -> bool {
+        self.0.can_withdraw()
+    }
+
+    fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()> {
+        let deadline = deadline.assigned_to(self.claim(), Priority::Release);
+        Box::pin(self.0.withdraw(deadline))
     }
 }

@@ -4,30 +4,32 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use super::claim::State;
+use super::inline::resume_inline;
 use super::{ClaimHandle, LiveClaim};
-use crate::machine::{Acquired, Input, Status, UnfinishedWait};
+use crate::machine::{Acquired, Input, Status};
 use crate::runtime::background;
 use crate::types::{BootInstant, Error, EventKind, Result, Token};
 
 /// How a claim's part in an acquire has ended, if not with an error.
 pub(crate) enum Collected {
     Held(ClaimHandle),
-    /// The caller must pass the wait to its spare claim.
-    Withdrawn(Box<UnfinishedWait>),
+    /// The caller has [moved](super::exchange) to this claim.
+    Moved(Arc<LiveClaim>),
 }
 
 impl LiveClaim {
-    /// Whether the claim would wait behind others of its client. A candidate for leadership gets no
-    /// spare, because `close` would wait for it.
-    pub(crate) fn needs_spare(&self) -> bool {
-        let state = self.state.lock();
-        let options = state.machine.options();
-        !options.is_try() && !options.is_campaign && self.client.queues.has_waiters(&options.key)
-    }
-
     /// Polls the acquire. Must not be called again after it has returned a result.
-    pub(crate) fn poll_acquire(self: &Arc<Self>, cx: &mut Context<'_>) -> Poll<Result<Collected>> {
-        let request = if self.status() == Status::New {
+    pub(crate) fn poll_acquire(
+        self: &Arc<Self>,
+        caller: Token,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Collected>> {
+        let mut state = self.state.lock();
+        if let Some(next) = state.take_move(caller) {
+            return Poll::Ready(Ok(Collected::Moved(next)));
+        }
+        let request = if state.machine.status() == Status::New {
+            drop(state);
             match self.check_client().and_then(|()| self.client.owners.reenter(self)) {
                 Ok(Some(handle)) => {
                     return Poll::Ready(Ok(Collected::Held(self.finish_reentry(handle, None))));
@@ -43,20 +45,24 @@ impl LiveClaim {
                 }
             }
         } else {
-            self.resume_inline()
+            resume_inline(state)
         };
         let waker = cx.waker();
-        let collect = |state: &mut State, now| self.collect(state, now, waker);
+        let collect = |state: &mut State, now| match state.take_move(caller) {
+            Some(next) => Poll::Ready(Ok(Collected::Moved(next))),
+            None => self.collect(state, now, waker).map_ok(Collected::Held),
+        };
         let result = ready!(match request {
             Some(request) => ready!(self.poll_inline(request, cx, collect)),
             None => self.update(collect),
         });
-        self.drop_span();
-        Poll::Ready(match result {
-            Ok(Collected::Held(handle)) => Ok(Collected::Held(self.register_owner(handle))),
-            Ok(withdrawn) => Ok(withdrawn),
+        let result = match result {
+            Ok(Collected::Held(handle)) => Ok(handle),
+            Ok(moved) => return Poll::Ready(Ok(moved)),
             Err(error) => Err(self.explain(error)),
-        })
+        };
+        self.drop_span();
+        Poll::Ready(result.map(|handle| Collected::Held(self.register_owner(handle))))
     }
 
     fn explain(&self, mut error: Error) -> Error {
@@ -67,14 +73,30 @@ impl LiveClaim {
     }
 
     /// Called when the acquire future is dropped before it has returned a result.
-    pub(crate) fn cancel(self: &Arc<Self>) {
-        let waker = self.update(|state, now| {
+    pub(crate) fn cancel(self: &Arc<Self>, caller: Token) {
+        let mut next = self.cancel_unless_moved(caller);
+        while let Some(live) = next {
+            next = live.cancel_unless_moved(caller);
+        }
+    }
+
+    /// Returns the claim that `caller` has moved to, if any.
+    fn cancel_unless_moved(self: &Arc<Self>, caller: Token) -> Option<Arc<Self>> {
+        let mut waker_and_span = None;
+        let next = self.update(|state, now| {
+            if state.caller_id == caller {
+                self.pass_to_heir(state, now);
+            }
+            if let Some(next) = state.take_move(caller) {
+                return Some(next);
+            }
             state.handoff_at = None;
             state.machine.handle(now, Input::Cancel);
-            state.caller.take()
+            waker_and_span = Some((state.caller.take(), state.span.take()));
+            None
         });
-        drop(waker);
-        self.drop_span();
+        drop(waker_and_span);
+        next
     }
 
     /// Lets the acquire start even if the client has been closed by then.
@@ -84,12 +106,8 @@ impl LiveClaim {
 
     /// Returns an error if the acquire may not start.
     pub(crate) fn check_client(&self) -> Result<()> {
-        if self.client.is_closed() {
-            let state = self.state.lock();
-            // An acquire that has started before `close` keeps waiting, also with its spare claim.
-            if !state.outlasts_close && !state.machine.has_started() {
-                return Err(Error::closed());
-            }
+        if self.client.is_closed() && !self.state.lock().outlasts_close {
+            return Err(Error::closed());
         }
         background::get_or_start().map(drop)
     }
@@ -99,18 +117,17 @@ impl LiveClaim {
         state: &mut State,
         now: BootInstant,
         waker: &Waker,
-    ) -> Poll<Result<Collected>> {
+    ) -> Poll<Result<ClaimHandle>> {
         if self.client.is_closed() {
             state.machine.handle(now, Input::ClientClosed);
         }
         let handle = match state.machine.collect(now).transpose()? {
             Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
             Some(Acquired::Reentered) => state.reentry.take(),
-            Some(Acquired::Withdrawn(wait)) => return Poll::Ready(Ok(Collected::Withdrawn(wait))),
             None => None,
         };
         state.caller = handle.is_none().then(|| waker.clone());
-        handle.map_or(Poll::Pending, |handle| Poll::Ready(Ok(Collected::Held(handle))))
+        handle.map_or(Poll::Pending, |handle| Poll::Ready(Ok(handle)))
     }
 
     /// Returns the handle for the caller. Concurrent acquires of one owner can all be granted: they

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::admission::Slot;
+use super::exchange::Move;
 use super::hold::Detach;
 use super::queue::QueueEntry;
 use super::request::PendingRequest;
@@ -60,6 +61,9 @@ pub(super) struct State {
     pub(super) outlasts_close: bool,
     /// Wakes the pending acquire or inline release.
     pub(super) caller: Option<Waker>,
+    /// Identifies the caller, which can [change](super::exchange) while it waits.
+    pub(super) caller_id: Token,
+    pub(super) moves: Vec<Move>,
     /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
     pub(super) span: Option<CallerSpan>,
     /// The notification receiver from the last busy response, until the background task takes it.
@@ -93,6 +97,7 @@ impl LiveClaim {
         ticket: Option<Ticket>,
     ) -> Arc<Self> {
         options.late_effects = options.late_effects.min(contender.late_effects());
+        options.can_withdraw = contender.can_withdraw();
         let state = State {
             campaign: options.is_campaign.then(|| client.campaigns.begin()),
             machine: Machine::new(options, fastrand::u64(..)),
@@ -103,6 +108,8 @@ impl LiveClaim {
             is_watched: false,
             outlasts_close: false,
             caller: None,
+            caller_id: claim.token,
+            moves: Vec::new(),
             span: None,
             notifications: None,
             queue_entry: None,

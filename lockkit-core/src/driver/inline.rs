@@ -3,7 +3,7 @@
 //! Between polls, the request is *parked* in the claim's state. A slow request is *handed off* to a
 //! task on the background runtime.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +23,16 @@ impl State {
     }
 }
 
+/// Returns the parked request for another poll, unless it has been handed off.
+pub(super) fn resume_inline(mut state: MutexGuard<'_, State>) -> Option<PendingRequest> {
+    state.handoff_at?;
+    let request = state.parked.take();
+    let waker = state.caller.take();
+    drop(state);
+    drop(waker);
+    request
+}
+
 impl LiveClaim {
     /// Returns the request that is due, if any. It must be passed to [`poll_inline`](Self::poll_inline).
     pub(super) fn start_inline(
@@ -34,17 +44,6 @@ impl LiveClaim {
         let handoff_at = now + request.timeout.min(HANDOFF_AFTER);
         state.handoff_at = Some(handoff_at.min(state.machine.next_timeout()));
         Some(request)
-    }
-
-    /// Returns the parked request for another poll, unless it has been handed off.
-    pub(super) fn resume_inline(&self) -> Option<PendingRequest> {
-        let mut state = self.state.lock();
-        state.handoff_at?;
-        let request = state.parked.take();
-        let waker = state.caller.take();
-        drop(state);
-        drop(waker);
-        request
     }
 
     /// Polls `request`, and either parks it or [completes](Self::complete) it with `then`.

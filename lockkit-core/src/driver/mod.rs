@@ -10,6 +10,7 @@ mod acquire;
 mod admission;
 mod claim;
 mod client;
+mod exchange;
 mod flights;
 mod handle;
 mod hold;

@@ -29,8 +29,8 @@ pub(crate) struct Queues {
 /// A claim's part in the queue of its key, from its first poll until its release has ended.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
-    queue: SharedQueue,
-    member: Member,
+    pub(super) queue: SharedQueue,
+    pub(super) member: Member,
 }
 
 impl Queues {
@@ -105,6 +105,9 @@ impl LiveClaim {
     /// A waiter leaves the queue before its caller sees the result. Otherwise the caller's next
     /// acquire could find the key busy because of it.
     pub(super) fn sync_queue(self: &Arc<Self>, state: &mut State, now: BootInstant) {
+        if state.machine.status() == Status::Granted {
+            self.pass_to_recipient(state, now);
+        }
         let Some(QueueEntry { queue, member }) = &mut state.queue_entry else { return };
         if member.is_in_sync(&state.machine) {
             return;

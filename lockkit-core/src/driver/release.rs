@@ -11,6 +11,7 @@ use tokio::task::unconstrained;
 
 use super::LiveClaim;
 use super::claim::State;
+use super::inline::resume_inline;
 use super::request::PendingRequest;
 use crate::backend::while_dropping_guard;
 use crate::machine::{Input, Machine, Status};
@@ -85,7 +86,7 @@ impl LiveClaim {
         self: &Arc<Self>,
         mut new: Option<PendingRequest>,
     ) -> Option<Result<()>> {
-        poll_fn(|cx| match new.take().or_else(|| self.resume_inline()) {
+        poll_fn(|cx| match new.take().or_else(|| resume_inline(self.state.lock())) {
             Some(request) => self.poll_inline(request, cx, |state, _| Some(current_result(state))),
             None => Poll::Ready(None),
         })

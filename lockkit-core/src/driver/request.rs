@@ -23,6 +23,7 @@ pub(super) struct PendingRequest {
 pub(super) enum Response {
     /// With the contender's `stored_tokens`, if it was granted.
     Attempt(Attempt, Vec<Token>),
+    Withdrawn,
     Renewal(Renewal),
     Release(Option<Released>),
 }
@@ -83,6 +84,7 @@ impl LiveClaim {
             let input = match (result, operation) {
                 (Ok(response), _) => state.unpack(response),
                 (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),
+                (Err(error), Operation::Withdraw) => Input::Withdrawn(Err(error)),
                 (Err(error), Operation::Renew) => Input::Renewed(Err(error)),
                 (Err(error), Operation::Release | Operation::Linger(_)) => {
                     Input::Released(Err(error))
@@ -99,7 +101,8 @@ impl LiveClaim {
         match result {
             // A backend can return these without contacting the store.
             Ok(
-                Response::Renewal(Renewal::Gone)
+                Response::Withdrawn
+                | Response::Renewal(Renewal::Gone)
                 | Response::Release(None | Some(Released::NotFound)),
             ) => {}
             // A sweep (a precautionary repeat of the release) affects no caller, so its failure is
@@ -151,6 +154,7 @@ async fn call(
                 }
             }
         }
+        Operation::Withdraw => contender.withdraw(deadline).await.map(|()| Response::Withdrawn)?,
         Operation::Renew => Response::Renewal(contender.renew(deadline).await?),
         Operation::Release => Response::Release(Some(contender.release(deadline).await?)),
         Operation::Linger(remaining) => {
@@ -195,6 +199,7 @@ impl State {
                 self.notifications = Some(wake);
                 Input::Attempted(Ok(AttemptOutcome::Busy(busy)))
             }
+            Response::Withdrawn => Input::Withdrawn(Ok(())),
             Response::Renewal(Renewal::Extended(lease)) => {
                 Input::Renewed(Ok(Some(self.unpack_lease(lease))))
             }

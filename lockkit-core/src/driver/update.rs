@@ -199,7 +199,12 @@ impl LiveClaim {
     }
 
     /// Sets the timer to the next timeout, hand-off or request.
-    fn sync_timer(self: &Arc<Self>, state: &State, now: BootInstant, request_at: BootInstant) {
+    pub(super) fn sync_timer(
+        self: &Arc<Self>,
+        state: &State,
+        now: BootInstant,
+        request_at: BootInstant,
+    ) {
         let times = [state.handoff_at, Some(request_at).filter(|at| *at > now)];
         let at = times.into_iter().flatten().fold(state.machine.next_timeout(), Ord::min);
         if at == BootInstant::FAR_FUTURE {
@@ -251,6 +256,9 @@ impl TimerHandler for LiveClaim {
             return;
         }
         self.update_locked(state, |state, now| {
+            if state.machine.is_out_of_time(now) {
+                self.pass_to_heir(state, now);
+            }
             state.machine.handle(now, Input::Timeout);
             if state.handoff_at.take_if(|at| now >= *at).is_some() {
                 state.machine.handle(now, Input::HandedOff);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::admission::Priority;
 use super::history::AttemptHistory;
-use super::queue::{NextAttempt, Prospect, Report};
+use super::queue::{Action, NextAttempt, Prospect, Report};
 use super::request::{Finished, InFlight};
 use super::{
     Acquired, AttemptOutcome, Busy, Effect, Grant, Machine, NEVER, Operation, Options, Outage,
@@ -40,19 +40,10 @@ pub(super) struct Acquiring {
 pub(super) enum Uncollected {
     Error(Error),
     Reentry { collect_by: BootInstant },
-    Withdrawn,
-}
-
-/// What a withdrawn claim passes to the caller's spare claim. The withdrawn one cannot rejoin the store's
-/// queue itself, because a delayed copy of its release could remove a later grant.
-#[derive(Debug)]
-pub(crate) struct UnfinishedWait {
-    deadline: BootInstant,
-    history: AttemptHistory,
 }
 
 impl Acquiring {
-    fn new(now: BootInstant, options: &Options, history: &AttemptHistory) -> Self {
+    fn new(now: BootInstant, options: &Options) -> Self {
         let (min, max) = options.poll;
         // No notification signals that the store has recovered, so start with a short delay. If
         // attempts are limited, use the poll interval instead, so that a short outage does not use
@@ -60,7 +51,7 @@ impl Acquiring {
         let first_retry = if options.attempts.is_some() { min } else { min.min(FIRST_RETRY) };
         Self {
             next_attempt: NextAttempt::at(now),
-            is_repeat: history.attempts > 0,
+            is_repeat: false,
             has_failed: false,
             try_error: None,
             error_backoff: Backoff::between(first_retry, max),
@@ -69,14 +60,27 @@ impl Acquiring {
     }
 
     pub(super) fn priority(&self, history: &AttemptHistory) -> Priority {
-        if !history.seen_busy || self.next_attempt.prospect != Prospect::Poll || self.has_failed {
+        if self.next_attempt.action == Action::Withdraw {
+            Priority::Release
+        } else if !history.seen_busy
+            || self.next_attempt.prospect != Prospect::Poll
+            || self.has_failed
+        {
             Priority::Acquire
         } else {
             Priority::Poll
         }
     }
 
-    pub(super) fn attempt(&mut self, options: &Options, history: &mut AttemptHistory) -> Operation {
+    pub(super) fn request(&mut self, options: &Options, history: &mut AttemptHistory) -> Operation {
+        history.queued_since = None;
+        match self.next_attempt.action {
+            Action::Attempt => self.attempt(options, history),
+            Action::Withdraw => Operation::Withdraw,
+        }
+    }
+
+    fn attempt(&mut self, options: &Options, history: &mut AttemptHistory) -> Operation {
         // A claim that has only waited for admission still expects a free key.
         let expects_grant = !history.seen_busy || self.next_attempt.prospect == Prospect::Free;
         let stage = if options.is_try() {
@@ -88,7 +92,6 @@ impl Acquiring {
         };
 
         history.has_attempted = true;
-        history.queued_since = None;
         history.overlap = self.next_attempt.overlap;
         if !std::mem::take(&mut self.is_repeat) {
             history.attempts = history.attempts.saturating_add(1);
@@ -98,11 +101,6 @@ impl Acquiring {
 }
 
 impl Machine {
-    /// Whether the acquire has started, with this claim or with one that was withdrawn.
-    pub(crate) fn has_started(&self) -> bool {
-        self.history.started < NEVER
-    }
-
     /// Whether the acquire has started, and has no result yet.
     pub(crate) fn is_undecided(&self) -> bool {
         matches!(self.phase, Phase::Acquiring(_))
@@ -137,12 +135,6 @@ impl Machine {
             self.time_out(now);
         }
         Some(match self.uncollected.take()? {
-            Uncollected::Withdrawn => {
-                self.emit(EventKind::AcquireCancelled { after_waiting, waited });
-                let history = self.history.for_spare();
-                let wait = UnfinishedWait { deadline: self.acquire_deadline, history };
-                Ok(Acquired::Withdrawn(Box::new(wait)))
-            }
             Uncollected::Reentry { .. } => Ok(Acquired::Reentered),
             Uncollected::Error(error) => {
                 self.emit(EventKind::AcquireFailed {
@@ -160,14 +152,9 @@ impl Machine {
         match (&self.phase, &self.uncollected) {
             (Phase::Granted { collect_by, .. }, _)
             | (_, Some(Uncollected::Reentry { collect_by })) => *collect_by,
-            (Phase::Acquiring(_), _) | (_, Some(Uncollected::Withdrawn)) => self.acquire_deadline,
+            (Phase::Acquiring(_), _) => self.acquire_deadline,
             _ => NEVER,
         }
-    }
-
-    pub(super) fn continue_wait(&mut self, wait: UnfinishedWait) {
-        self.acquire_deadline = wait.deadline;
-        self.history = wait.history;
     }
 
     pub(super) fn start(&mut self, now: BootInstant) {
@@ -177,8 +164,8 @@ impl Machine {
             Wait::Within(Duration::ZERO) => now + self.options.try_timeout(),
             Wait::Within(timeout) => now + timeout,
         });
-        self.history.started = self.history.started.min(now);
-        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options, &self.history));
+        self.history.started = now;
+        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options));
     }
 
     pub(super) fn start_waiting(&mut self) {
@@ -194,6 +181,9 @@ impl Machine {
         // While an attempt is pending, only the store's response counts as evidence.
         if next_attempt.is_blocked && self.in_flight.is_none() {
             self.history.seen_busy = true;
+            if next_attempt.at == NEVER {
+                self.history.queued_since = None;
+            }
             self.start_waiting();
         }
     }
@@ -260,15 +250,31 @@ impl Machine {
         if let Err(error) = grant.length.check_stop_margin(stop_margin, ttl) {
             return self.reject(now, error);
         }
-        let deadline = grant.lease.holder_deadline(grant.length, &self.options);
-        if now >= deadline {
+        if now >= grant.lease.holder_deadline(grant.length, &self.options) {
             let error = Error::unavailable("the grant arrived after its lease had expired");
             return self.on_error(now, sent, error);
         }
         self.history.granted = (sent, now.since(sent));
+        self.offer(grant);
+    }
+
+    /// Keeps `grant` for the caller to collect.
+    pub(super) fn offer(&mut self, grant: Grant) {
+        let deadline = grant.lease.holder_deadline(grant.length, &self.options);
         // If the claim never had to wait, accept the grant even after the acquire timeout.
         let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
         self.phase = Phase::Granted { grant, collect_by: deadline.min(limit) };
+    }
+
+    pub(super) fn on_withdrawal_result(&mut self, now: BootInstant, result: Result<()>) {
+        let Some(Finished { sent, .. }) = self.finish_request(now) else { return };
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        acquiring.has_failed = result.is_err();
+        acquiring.is_repeat = true;
+        match result {
+            Ok(()) => self.report = Some(Report::Withdrawn),
+            Err(error) => self.on_error(now, sent, error),
+        }
     }
 
     /// Whether the attempt of a waiter has failed only because the caller's time has ended. The
@@ -381,7 +387,7 @@ impl Machine {
         };
         let error = try_error
             .unwrap_or_else(|| self.history.timeout_error(now, attempt_sent, &self.options));
-        self.withdraw(now, Some(Uncollected::Error(error)));
+        self.end_acquire(now, Some(Uncollected::Error(error)));
     }
 
     /// The send time of the attempt in flight, if any.
@@ -401,7 +407,7 @@ impl Machine {
 
     pub(super) fn reject(&mut self, now: BootInstant, error: Error) {
         if let Phase::New | Phase::Acquiring(_) = self.phase {
-            self.withdraw(now, Some(Uncollected::Error(error)));
+            self.end_acquire(now, Some(Uncollected::Error(error)));
         }
     }
 
@@ -410,7 +416,7 @@ impl Machine {
     pub(super) fn reenter(&mut self, now: BootInstant, until: BootInstant) {
         if let Phase::Acquiring(_) = self.phase {
             let collect_by = until.min(self.acquire_deadline);
-            self.withdraw(now, Some(Uncollected::Reentry { collect_by }));
+            self.end_acquire(now, Some(Uncollected::Reentry { collect_by }));
         }
     }
 
@@ -419,7 +425,7 @@ impl Machine {
         if self.options.is_campaign
             && matches!(self.phase, Phase::Acquiring(_) | Phase::Granted { .. })
         {
-            self.withdraw(now, Some(Uncollected::Error(Error::closed())));
+            self.end_acquire(now, Some(Uncollected::Error(Error::closed())));
         }
     }
 
@@ -429,12 +435,12 @@ impl Machine {
             let after_waiting = self.history.has_waited;
             let waited = self.history.elapsed(now);
             self.emit(EventKind::AcquireCancelled { after_waiting, waited });
-            self.withdraw(now, None);
+            self.end_acquire(now, None);
         }
     }
 
     /// Ends the acquire without holding this claim, and removes whatever its attempts have stored.
-    pub(super) fn withdraw(&mut self, now: BootInstant, result: Option<Uncollected>) {
+    pub(super) fn end_acquire(&mut self, now: BootInstant, result: Option<Uncollected>) {
         self.uncollected = result;
         if !self.history.has_attempted {
             self.phase = Phase::Finished;

@@ -1,5 +1,6 @@
 //! The results of a claim's attempts, from which the error of a failed acquire is built.
 
+use std::mem::swap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use crate::util::rounded;
 #[derive(Debug, Clone)]
 pub(super) struct AttemptHistory {
     pub(super) started: BootInstant,
-    /// Includes the attempts of the claim that this one has replaced.
     pub(super) attempts: u32,
     /// Whether this claim has sent an attempt, so that it may be in the store.
     pub(super) has_attempted: bool,
@@ -56,15 +56,13 @@ impl AttemptHistory {
         }
     }
 
-    /// The part of the history that concerns the caller rather than this claim.
-    pub(super) fn for_spare(&self) -> Self {
-        Self {
-            has_attempted: false,
-            has_waited: false,
-            queued_since: None,
-            overlap: None,
-            ..self.clone()
-        }
+    /// Swaps the parts that concern the callers of two claims.
+    pub(super) fn swap_callers(&mut self, other: &mut Self) {
+        swap(self, other);
+        swap(&mut self.has_attempted, &mut other.has_attempted);
+        swap(&mut self.queued_since, &mut other.queued_since);
+        swap(&mut self.overlap, &mut other.overlap);
+        swap(&mut self.granted, &mut other.granted);
     }
 
     pub(super) fn elapsed(&self, now: BootInstant) -> Duration {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::NextAttempt;
-use super::{LeaseLength, UnfinishedWait, timing};
+use super::{LeaseLength, timing};
 use crate::types::{
     BootInstant, Error, EventKind, Holder, Key, LossReason, Mode, Owner, Released, Result, Stage,
     Token, Wait,
@@ -37,6 +37,10 @@ pub(crate) struct Options {
     pub(crate) may_go_quiet: bool,
     /// Whether the store orders its waiters.
     pub(crate) store_has_queue: bool,
+    /// Whether the claim can leave the store's queue, and join it again later.
+    pub(crate) can_withdraw: bool,
+    /// The claim's label, if the store orders its waiters.
+    pub(crate) label: Option<Arc<str>>,
     /// Whether a connection holds the lock, and waits for it.
     pub(crate) is_held_by_connection: bool,
     /// The owner, if the store grants it a lock that it holds through another client.
@@ -55,6 +59,12 @@ impl Options {
     /// Whether the acquire ends with the store's first decision, without waiting.
     pub(crate) fn is_try(&self) -> bool {
         self.has_zero_timeout() || self.attempts == NonZeroU32::new(1)
+    }
+
+    /// Whether the request only waits for the key, so that any similar claim can serve it.
+    pub(super) fn is_interchangeable(&self) -> bool {
+        let is_special = self.is_reentrant || self.is_campaign || self.resumes;
+        !is_special && !self.is_try() && self.attempts.is_none()
     }
 
     pub(super) fn has_zero_timeout(&self) -> bool {
@@ -109,18 +119,12 @@ pub(crate) enum Status {
 pub(crate) enum Input {
     /// Before `Start`: the acquire must end by this time, even if its timeout is longer.
     LimitWait(BootInstant),
-    /// Before `Start`: the caller has a spare claim, so this one may be withdrawn.
-    HasSpare,
-    /// Before `Start`: this claim is the spare of one that was withdrawn.
-    Continue(Box<UnfinishedWait>),
     /// The acquire future was polled for the first time.
     Start,
     /// A slow request moved from the caller's task to the background runtime.
     HandedOff,
     /// The queue of the key has scheduled the next attempt.
     NextAttempt(NextAttempt),
-    /// The waiter would not get the key in time, and must leave the store's queue.
-    Withdraw,
     /// The request that is due has to wait for admission.
     Queued,
     /// The request that is due is a retry, and cannot wait any longer for the retry budget.
@@ -163,6 +167,7 @@ pub(crate) enum Input {
     /// Time has passed. May be reported at any moment.
     Timeout,
     Attempted(Result<AttemptOutcome>),
+    Withdrawn(Result<()>),
     /// `None`: the store no longer has the claim.
     Renewed(Result<Option<LeaseTimes>>),
     /// `None`: the store does not support [`Operation::Linger`].
@@ -173,6 +178,7 @@ pub(crate) enum Input {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Attempt(Stage),
+    Withdraw,
     Renew,
     Release,
     /// Sets the claim to expire after the remainder of `min_hold`.
@@ -234,6 +240,4 @@ pub(crate) enum Acquired {
     Held { fence: Option<u64> },
     /// The caller shares the claim that was reported with [`Input::OwnerHolds`].
     Reentered,
-    /// The caller's spare claim must go on with [`Input::Continue`].
-    Withdrawn(Box<UnfinishedWait>),
 }

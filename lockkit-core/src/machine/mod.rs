@@ -18,6 +18,7 @@
 
 mod acquire;
 pub(crate) mod admission;
+mod exchange;
 mod history;
 mod hold;
 mod in_doubt;
@@ -35,7 +36,6 @@ pub(crate) mod timing;
 
 use std::time::Duration;
 
-pub(crate) use self::acquire::UnfinishedWait;
 use self::acquire::{Acquiring, Uncollected};
 use self::history::AttemptHistory;
 use self::hold::Held;
@@ -60,7 +60,6 @@ pub(crate) struct Machine {
     in_flight: Option<InFlight>,
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
-    has_spare: bool,
     history: AttemptHistory,
     uncollected: Option<Uncollected>,
     in_doubt: InDoubtRequests,
@@ -94,7 +93,6 @@ impl Machine {
             phase: Phase::New,
             in_flight: None,
             acquire_deadline: NEVER,
-            has_spare: false,
             history: AttemptHistory::new(NEVER),
             uncollected: None,
             in_doubt: InDoubtRequests::default(),
@@ -112,12 +110,9 @@ impl Machine {
         self.expire_if_due(now);
         match input {
             Input::LimitWait(deadline) => self.acquire_deadline = deadline,
-            Input::HasSpare => self.has_spare = true,
-            Input::Continue(wait) => self.continue_wait(*wait),
             Input::Start => self.start(now),
             Input::HandedOff => self.start_waiting(),
             Input::NextAttempt(next_attempt) => self.schedule_attempt(next_attempt),
-            Input::Withdraw => self.withdraw(now, Some(Uncollected::Withdrawn)),
             Input::Queued => self.on_queued(now),
             Input::NotSent => self.on_not_sent(now),
             Input::OwnerHolds { until } => self.reenter(now, until),
@@ -144,6 +139,7 @@ impl Machine {
                 self.stop_lingering_if_due(now);
             }
             Input::Attempted(result) => self.on_attempt_result(now, result),
+            Input::Withdrawn(result) => self.on_withdrawal_result(now, result),
             Input::Renewed(result) => self.on_renewal_result(now, result),
             Input::Released(result) => self.on_release_result(now, result),
         }
@@ -171,7 +167,7 @@ impl Machine {
         }
         let options = &self.options;
         let operation = match &mut self.phase {
-            Phase::Acquiring(acquiring) => acquiring.attempt(options, &mut self.history),
+            Phase::Acquiring(acquiring) => acquiring.request(options, &mut self.history),
             Phase::Held(_) | Phase::Lingering(_) => Operation::Renew,
             Phase::Releasing(releasing) => releasing.request(now, options),
             Phase::Sweeping(_) => Operation::Release,

@@ -124,7 +124,7 @@ impl Machine {
         if !used && now >= self.acquire_deadline {
             // The caller has timed out while it was acquiring further keys.
             self.report = Some(Report::GaveUp { was_dropped: false });
-        } else if self.options.uses_time_slice() {
+        } else {
             self.report = Some(Report::Used(self.usage(now.since(held.since))));
         }
         self.start_release(now, Some(held));
@@ -135,7 +135,7 @@ impl Machine {
         let limit = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
         // An attempt that overlapped a release has shared its round trip.
         let hand_over = if self.history.overlap.is_some() { round_trip / 2 } else { round_trip };
-        Usage { attempted_at, round_trip, duration: held + hand_over, limit }
+        Usage { attempted_at, round_trip, held, hand_over, limit }
     }
 
     pub(super) fn role_during(&self, releasing: &Releasing) -> Role {

@@ -47,6 +47,8 @@ fn started(timeout: Duration, poll: Duration) -> Claim {
         is_reentrant: false,
         poll: (poll, poll),
         store_has_queue: false,
+        can_withdraw: false,
+        label: None,
         may_go_quiet: poll == super::timing::DEFAULT_POLL_MAX,
         is_held_by_connection: false,
         stored_owner: None,

@@ -63,6 +63,14 @@ impl ClaimOps for MemoryContender {
         Ok(if freed { Released::Freed } else { Released::NotFound })
     }
 
+    fn can_withdraw(&self) -> bool {
+        true
+    }
+
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.release(deadline).await.map(drop)
+    }
+
     async fn linger(&mut self, remaining: Duration, _: Deadline) -> Result<Option<Released>> {
         let (mut store, now) = self.store.access()?;
         let kept = store.extend(&self.claim, now + remaining, now);

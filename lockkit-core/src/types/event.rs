@@ -45,6 +45,9 @@ pub enum EventKind {
     ///
     /// Exactly one event ends the wait, so the pair can drive a gauge of waiters: `Acquired`,
     /// `AcquireFailed` or `AcquireCancelled` with `after_waiting`, or `Reentered` with a `waiter`.
+    ///
+    /// That holds for each caller and for each claim token. On a FIFO store, the waiters of one client can
+    /// exchange their claims, so the two events of a caller can have different tokens.
     Waiting,
     /// The lock was granted and its guard returned to the caller.
     ///
@@ -74,9 +77,6 @@ pub enum EventKind {
         reason: &'static str,
     },
     /// The acquire was dropped before it had a result.
-    ///
-    /// This event also ends a claim that its client has withdrawn from the FIFO queue of an
-    /// oversubscribed key. That acquire continues with a new claim token.
     AcquireCancelled {
         /// Whether a `Waiting` event preceded this one.
         after_waiting: bool,

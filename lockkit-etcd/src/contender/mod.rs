@@ -324,6 +324,17 @@ impl ClaimOps for EtcdContender {
         self.delete_key(deadline).await
     }
 
+    fn can_withdraw(&self) -> bool {
+        true
+    }
+
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.release(deadline).await?;
+        // A delayed delete names the old key. Its suffix is not reused if there can be one.
+        *self = Self::new(Arc::clone(&self.shared), self.claim.clone(), self.txns.keys.clone());
+        Ok(())
+    }
+
     async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {
         self.check_cancelled_create();
         self.linger_for(rest, deadline).await.map(Some)

@@ -155,6 +155,15 @@ impl ClaimOps for ZkContender {
         sessions.limit(deadline, self.release_with_retries()).await
     }
 
+    fn can_withdraw(&self) -> bool {
+        true
+    }
+
+    /// A delayed delete names the old node, and the next one has another sequence number.
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.release(deadline).await.map(drop)
+    }
+
     async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let sessions = Arc::clone(&self.store.sessions);
         sessions.limit(deadline, async { Ok(self.watch_head().await?) }).await

@@ -6,6 +6,8 @@
 //! | Module | Rule |
 //! | --- | --- |
 //! | [`waiters`] | Turns go to the oldest waiters that can use one, and to as many as can hold the key together |
+//! | [`waiters::places`] | A backlogged client keeps few places in a FIFO store's queue, and its waiters share them |
+//! | [`pace`] | Such a client rests between its runs of places, while that queue is longer than its callers' timeout |
 //! | [`health`] | While the attempts fail, the waiters behind them get that error instead of a busy key |
 //! | [`overload`] | How much time a waiter needs to use a turn, and when a key is oversubscribed |
 //! | [`own`] | An attempt follows right behind the client's own release, which is no evidence of a busy key |
@@ -18,6 +20,7 @@
 mod health;
 mod overload;
 mod own;
+mod pace;
 mod poll;
 mod protocol;
 mod time_slice;
@@ -31,7 +34,7 @@ use self::overload::Departure;
 use self::own::OwnClaims;
 pub(crate) use self::poll::quiet_interval;
 pub(crate) use self::protocol::NextAttempt;
-pub(super) use self::protocol::{Overlap, Progress, Prospect, Report, Role};
+pub(super) use self::protocol::{Action, Overlap, Progress, Prospect, Report, Role};
 use self::time_slice::TimeSlice;
 pub(super) use self::time_slice::Usage;
 use self::waiter::Waiter;
@@ -39,7 +42,8 @@ use self::waiters::{Context, Waiters};
 use super::{Input, Machine, Options, Status};
 use crate::types::{BootInstant, Error};
 
-/// Orders the claims of a key by the arrival of their callers, so a spare keeps its caller's position.
+/// Orders the claims of a key by the arrival of their callers. If two callers exchange their claims, each
+/// keeps its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ClaimId {
     arrived: BootInstant,
@@ -51,11 +55,13 @@ struct ClaimId {
 pub(crate) struct KeyQueue<T> {
     claims_started: u64,
     own: OwnClaims<T>,
-    /// Exists only while there are waiters.
+    /// Exists only while there are waiters, or a backlog outlasts them.
     waiters: Option<Box<Waiters<T>>>,
     slice: TimeSlice,
     /// The duration of the latest attempt.
     round_trip: Duration,
+    /// For how long the client's callers have recently held the key.
+    hold_time: Duration,
     woken: Vec<T>,
 }
 
@@ -86,6 +92,7 @@ impl<T> Default for KeyQueue<T> {
             waiters: None,
             slice: TimeSlice::default(),
             round_trip: Duration::ZERO,
+            hold_time: Duration::ZERO,
             woken: Vec::new(),
         }
     }
@@ -95,6 +102,7 @@ impl<T: Clone> KeyQueue<T> {
     /// Starts the acquire of a new claim.
     pub(crate) fn start(&mut self, now: BootInstant, machine: &mut Machine) -> Member {
         machine.handle(now, Input::Start);
+        self.waiters.take_if(|waiters| waiters.is_obsolete(now));
         if let Some(error) = self.refusal(now, machine) {
             machine.handle(now, Input::Reject(error));
         }
@@ -172,10 +180,7 @@ impl<T: Clone> KeyQueue<T> {
         } else {
             self.sync_waiter(now, member.id, machine, report, &handle)
         };
-        let Some(next_attempt) = next_attempt else {
-            machine.handle(now, Input::Withdraw);
-            return self.sync_occupant(now, member, machine, None, handle);
-        };
+        let Some(next_attempt) = next_attempt else { return };
 
         let mut next_attempt = self.own.after_releases(member.id, next_attempt, machine, handle);
         // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
@@ -196,7 +201,6 @@ impl<T: Clone> KeyQueue<T> {
         failure
     }
 
-    /// Returns `None` if the waiter must give up its place in the store's queue.
     fn sync_waiter(
         &mut self,
         now: BootInstant,
@@ -222,12 +226,17 @@ impl<T: Clone> KeyQueue<T> {
                 waiters.health.on_failure(error);
                 waiters.on_failure(id, retry_at);
             }
+            Some(Report::Withdrawn) => {
+                waiters.health.on_response(now);
+                waiters.on_withdrawn(now, id);
+            }
+            _ if !machine.history.has_attempted => waiters.on_withdrawn(now, id),
             _ => {}
         }
         if let Some(since) = machine.attempt_sent().or(machine.history.queued_since) {
             waiters.health.on_pending_attempt(since);
         }
-        if machine.in_flight.is_some() {
+        if machine.attempt_sent().is_some() {
             waiters.on_pending_attempt(&cx, id, options);
         }
         waiters.postpone_needless_reentry(&cx, id, options);
@@ -247,7 +256,10 @@ impl<T: Clone> KeyQueue<T> {
         let previous = std::mem::replace(&mut member.role, role);
         member.is_scheduled = false;
         if let Some(Report::Used(usage)) = report {
-            self.slice.record(now, usage, self.own.count());
+            self.hold_time = (self.hold_time * 3 + usage.held) / 4;
+            if machine.options().uses_time_slice() {
+                self.slice.record(now, usage, self.own.count());
+            }
         }
         if role == previous {
             return;
@@ -259,14 +271,13 @@ impl<T: Clone> KeyQueue<T> {
 
         let Some((waiters, mut cx)) = self.waiters(now) else { return };
         let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
-        waiters.leave(now, member.id);
-        let age = machine.history.elapsed(now);
+        waiters.leave(&cx, member.id, role == Role::Holding);
         if let Some(Report::GaveUp { was_dropped }) = report {
-            let departure = Departure { mode: options.mode, age, was_dropped, is_wasted };
-            waiters.on_giving_up(&mut cx, departure);
+            let age = machine.history.elapsed(now);
+            waiters.on_giving_up(&cx, Departure { age, was_dropped, is_wasted });
         }
         match (previous, role) {
-            (_, Role::Holding) => waiters.on_grant(now, options.mode, age),
+            (_, Role::Holding) => waiters.on_grant(now, options.mode),
             _ if !waiters.waits_for(options.mode) => {}
             (Role::Holding, _) => waiters.on_release(&mut cx),
             (Role::Releasing(_) | Role::CleaningUp, Role::Gone) => waiters.wake_turns(&mut cx),
@@ -276,7 +287,43 @@ impl<T: Clone> KeyQueue<T> {
         if !waiters.is_attempting(now) {
             waiters.health.on_idle();
         }
-        self.waiters.take_if(|waiters| waiters.first_mode().is_none());
+        self.waiters.take_if(|waiters| waiters.is_obsolete(now));
+    }
+
+    /// The waiter that should have this claim instead of its caller, if it has just been granted.
+    pub(crate) fn recipient(
+        &mut self,
+        now: BootInstant,
+        member: &Member,
+        machine: &Machine,
+    ) -> Option<T> {
+        if machine.status() != Status::Granted {
+            return None;
+        }
+        let (waiters, cx) = self.waiters(now)?;
+        waiters.recipient(&cx, member.id).cloned()
+    }
+
+    /// The waiter that should take over this claim, because its caller is giving up.
+    pub(crate) fn heir(&self, now: BootInstant, member: &Member) -> Option<T> {
+        self.waiters.as_ref()?.heir(now, member.id).cloned()
+    }
+
+    /// Swaps the callers of a claim and of its [`recipient`](Self::recipient) or [`heir`](Self::heir).
+    /// Returns `false` if one of them is no longer waiting.
+    pub(crate) fn exchange(
+        &mut self,
+        (member, machine): (&mut Member, &mut Machine),
+        (other_member, other): (&mut Member, &mut Machine),
+    ) -> bool {
+        let Some(waiters) = &mut self.waiters else { return false };
+        if !machine.has_waiting_caller() || other.status() != Status::Waiting {
+            return false;
+        }
+        waiters.swap_claims(member.id, other_member.id);
+        std::mem::swap(&mut member.id, &mut other_member.id);
+        machine.swap_callers(other);
+        true
     }
 
     /// Records that the store has notified a waiter. A `direct` notification is for that claim alone.
@@ -287,8 +334,16 @@ impl<T: Clone> KeyQueue<T> {
     }
 
     fn waiters(&mut self, now: BootInstant) -> Option<(&mut Waiters<T>, Context<'_, T>)> {
-        let Self { waiters, own, slice, round_trip, woken, .. } = self;
-        Some((waiters.as_deref_mut()?, Context { now, own, slice, round_trip: *round_trip, woken }))
+        let Self { waiters, own, slice, woken, .. } = self;
+        let cx = Context {
+            now,
+            own,
+            slice,
+            round_trip: self.round_trip,
+            hold_time: self.hold_time,
+            woken,
+        };
+        Some((waiters.as_deref_mut()?, cx))
     }
 
     /// Moves the claims whose turn may have changed to `woken`.
@@ -301,7 +356,7 @@ impl<T: Clone> KeyQueue<T> {
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
-        self.waiters.is_some()
+        self.waiters.as_ref().is_some_and(|waiters| waiters.first_mode().is_some())
     }
 
     /// The number of waiters, apart from those in the queue of a FIFO store.
@@ -311,7 +366,8 @@ impl<T: Clone> KeyQueue<T> {
 
     /// Whether a queue without claims would still affect the next ones.
     pub(crate) fn is_worth_keeping(&self, now: BootInstant) -> bool {
-        self.claims_started > 1 && !self.slice.is_stale(now)
+        let has_backlog = self.waiters.as_ref().is_some_and(|waiters| !waiters.is_obsolete(now));
+        has_backlog || (self.claims_started > 1 && !self.slice.is_stale(now))
     }
 }
 

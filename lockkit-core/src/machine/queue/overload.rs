@@ -14,13 +14,10 @@
 use std::time::Duration;
 
 use super::waiter::{Waiter, WaiterState};
-use crate::types::{BootInstant, Mode};
+use crate::types::BootInstant;
 
 /// A key is oversubscribed after this many wasted turns, so a single cancellation changes nothing.
 const WASTE_LIMIT: u32 = 2;
-
-/// The most grants for which the client takes places in the FIFO queue of an oversubscribed key.
-const MAX_GRANTS_AHEAD: u32 = 8;
 
 /// A waiter that gives up is remembered for twice as long as it had waited, up to this limit. By then,
 /// the waiters that arrive next have either been served or given up too.
@@ -36,7 +33,6 @@ pub(super) fn has_time(now: BootInstant, deadline: BootInstant, time: Duration) 
 /// A waiter that has given up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Departure {
-    pub(super) mode: Mode,
     pub(super) age: Duration,
     pub(super) was_dropped: bool,
     /// Whether it was at the front, so that it has wasted a turn.
@@ -68,7 +64,7 @@ impl Overload {
     }
 
     pub(super) fn on_giving_up(&mut self, now: BootInstant, departure: Departure) {
-        let Departure { age, was_dropped, is_wasted, .. } = departure;
+        let Departure { age, was_dropped, is_wasted } = departure;
         if self.forget_at < Some(now) {
             self.wasted_turns = 0;
             self.dropped_at_age = None;
@@ -91,12 +87,9 @@ impl Overload {
         self.wasted_turns >= WASTE_LIMIT && Some(now) <= self.forget_at
     }
 
-    /// For how many grants the client may take places in a FIFO queue. The number falls as turns approach
-    /// the time for which callers wait. All clients see one queue, so their numbers are similar.
-    pub(super) fn grants_ahead(&self) -> usize {
-        let slack = self.gave_up_at_age.saturating_sub(self.turn_length);
-        let step = self.gave_up_at_age / MAX_GRANTS_AHEAD;
-        1 + (1..MAX_GRANTS_AHEAD).take_while(|grants| step * *grants < slack).count()
+    /// How long the callers wait before they give up, if the key is oversubscribed.
+    pub(super) fn patience(&self, now: BootInstant) -> Option<Duration> {
+        self.is_oversubscribed(now).then_some(self.gave_up_at_age.min(MAX_MEMORY))
     }
 
     /// How long a turn that starts now may last, if its attempt takes `attempt_time`.

@@ -68,11 +68,6 @@ impl HolderHistory {
         self.seen_at.map_or(Duration::ZERO, |at| at.since(self.holder_since))
     }
 
-    /// Whether the latest refusal showed a new holder or none, and came after `time`.
-    pub(super) fn has_moved_since(&self, time: BootInstant) -> bool {
-        self.seen_at >= Some(time) && self.held_for().is_zero()
-    }
-
     /// Returns `Some` if the key has passed to another holder in a way that polls could have prevented.
     pub(super) fn record(&mut self, now: BootInstant, busy: &Busy) -> Option<Overtaken> {
         let holder = busy.holder.as_ref().and_then(|holder| holder.token);

@@ -34,8 +34,10 @@ pub(crate) enum Progress {
 pub(crate) enum Report {
     /// The key was busy. If the claim `subscribes`, only its next attempt requests notifications.
     Refused { busy: Box<Busy>, subscribes: bool },
-    /// The attempt failed, or was not sent.
+    /// The request failed, or was not sent.
     Failed { retry_at: BootInstant, error: Arc<Error> },
+    /// The claim has left the store's queue.
+    Withdrawn,
     /// The caller has stopped waiting.
     GaveUp { was_dropped: bool },
     /// The last guard has ended.
@@ -47,13 +49,23 @@ pub(crate) enum Report {
 pub(crate) struct NextAttempt {
     /// When the attempt is due.
     pub(crate) at: BootInstant,
+    pub(crate) action: Action,
     pub(crate) prospect: Prospect,
     /// Whether a conflicting claim of this client holds the key, or the claim waits for a turn.
     pub(crate) is_blocked: bool,
     /// Set if the attempt would be *early*: sent during a conflicting release of the same client.
     pub(crate) overlap: Option<Overlap>,
-    /// When the claim must be synchronized again, because its attempt then counts as stalled.
+    /// When the claim must be synchronized again, because its attempt then counts as stalled, or its client
+    /// may take a place.
     pub(crate) stalls_at: BootInstant,
+}
+
+/// What a waiting claim does when it is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Attempt,
+    /// It leaves the store's queue, and its caller goes on waiting in the client.
+    Withdraw,
 }
 
 /// The releases that were pending when an attempt was sent.
@@ -89,6 +101,13 @@ pub(crate) enum Prospect {
 impl NextAttempt {
     /// The attempt of a claim that no other one delays.
     pub(crate) fn at(at: BootInstant) -> Self {
-        Self { at, prospect: Prospect::Free, is_blocked: false, overlap: None, stalls_at: NEVER }
+        Self {
+            at,
+            action: Action::Attempt,
+            prospect: Prospect::Free,
+            is_blocked: false,
+            overlap: None,
+            stalls_at: NEVER,
+        }
     }
 }

@@ -54,10 +54,18 @@ pub(crate) struct Usage {
     pub(crate) attempted_at: BootInstant,
     /// The duration of the successful attempt.
     pub(crate) round_trip: Duration,
-    /// The time from that attempt to the release.
-    pub(crate) duration: Duration,
+    /// The time from the grant to the release.
+    pub(crate) held: Duration,
+    /// The time for which the key was idle because of that attempt.
+    pub(crate) hand_over: Duration,
     /// How many claims can hold the key together.
     pub(crate) limit: u32,
+}
+
+impl Usage {
+    fn duration(self) -> Duration {
+        self.held + self.hand_over
+    }
 }
 
 /// One client's recent use of one key.
@@ -157,12 +165,12 @@ impl TimeSlice {
         if rival_releases.is_some() {
             self.pauses = PAUSES_PER_SLICE;
         }
-        self.used_of_own += usage.duration / own_claims.clamp(1, usage.limit);
+        self.used_of_own += usage.duration() / own_claims.clamp(1, usage.limit);
         self.add(now, usage, rival_releases.is_some());
     }
 
     fn add(&mut self, now: BootInstant, usage: Usage, has_rival: bool) {
-        let occupied = usage.duration / usage.limit;
+        let occupied = usage.duration() / usage.limit;
         self.round_trip =
             usage.round_trip.min(self.round_trip.saturating_add(self.round_trip / 16));
         // Another waiter needs about two round trips to be notified and to acquire. After a long
@@ -201,7 +209,13 @@ mod tests {
     }
 
     fn usage(attempted_at: BootInstant, held: Duration) -> Usage {
-        Usage { attempted_at, round_trip: Duration::ZERO, duration: held, limit: 1 }
+        Usage {
+            attempted_at,
+            round_trip: Duration::ZERO,
+            held,
+            hand_over: Duration::ZERO,
+            limit: 1,
+        }
     }
 
     impl Client {

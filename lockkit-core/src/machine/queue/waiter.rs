@@ -1,6 +1,7 @@
 //! One waiter of a key, and the time of its next attempt.
 
 use super::poll::PollSchedule;
+use crate::machine::exchange::Profile;
 use crate::machine::{Machine, NEVER};
 use crate::types::{BootInstant, Mode};
 
@@ -10,8 +11,13 @@ pub(super) struct Waiter<T> {
     pub(super) mode: Mode,
     pub(super) arrived: BootInstant,
     pub(super) deadline: BootInstant,
-    /// Whether its caller can go on waiting if it is withdrawn.
-    pub(super) has_spare: bool,
+    /// Set if its caller can exchange claims with others.
+    pub(super) profile: Option<Box<Profile>>,
+    /// On a FIFO store, its position among the places that the client has taken. Otherwise zero.
+    pub(super) place: u64,
+    pub(super) can_withdraw: bool,
+    /// Set until it has left the store's queue: when the request for that is due.
+    pub(super) withdraw_at: Option<BootInstant>,
     pub(super) state: WaiterState,
     pub(super) attempt: Option<PendingAttempt>,
     /// When its next attempt is due, if it has a turn.
@@ -36,8 +42,6 @@ pub(super) enum WaiterState {
     },
     /// Its requests are slow or failing. It retries by itself, and does not hold up the others.
     Stalled,
-    /// It must leave the store's queue.
-    Withdrawn,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +49,6 @@ pub(super) struct PendingAttempt {
     pub(super) stalls_at: BootInstant,
     /// Whether the client's own claims left room for it when it was sent.
     pub(super) had_room: bool,
-    pub(super) follows_notification: bool,
 }
 
 impl<T> Waiter<T> {
@@ -57,7 +60,11 @@ impl<T> Waiter<T> {
             mode: machine.options.mode,
             arrived: machine.history.started,
             deadline,
-            has_spare: machine.has_spare,
+            profile: Profile::of(&machine.options),
+            place: 0,
+            // The next check for a re-entry would join the queue again.
+            can_withdraw: machine.options.can_withdraw && machine.options.stored_owner.is_none(),
+            withdraw_at: None,
             state: WaiterState::Queued,
             attempt: None,
             due: NEVER,
@@ -75,12 +82,19 @@ impl<T> Waiter<T> {
         self.is_notified = true;
     }
 
+    pub(super) fn can_use_claim_of(&self, other: &Self) -> bool {
+        self.profile.is_some() && self.profile == other.profile
+    }
+
     pub(super) fn has_turn(&self) -> bool {
         matches!(self.state, WaiterState::HasTurn { .. })
     }
 
     /// The client's pause takes at most half of the time that the waiter has left.
     pub(super) fn next_attempt_at(&self, pause_end: BootInstant) -> BootInstant {
+        if let Some(at) = self.withdraw_at {
+            return at;
+        }
         let at = match self.state {
             WaiterState::Queued => self.reentry_at.min(self.blocker_poll_at),
             // Readers need no pause, because a waiting writer blocks them.

@@ -183,7 +183,7 @@ impl Client {
         assert!(!std::mem::replace(&mut observed.in_flight, true), "guarantee 8: requests overlap");
         observed.last_request_at = Some(now);
         match operation {
-            Operation::Attempt(_) => {
+            Operation::Attempt(_) | Operation::Withdraw => {
                 assert_eq!(
                     observed.acquire_results, 0,
                     "guarantee 8: an attempt after the acquire"

@@ -102,9 +102,6 @@ impl Client {
             self.queue.notify(world.now, member, world.rng.bool());
             self.apply_effects(world);
             match world.rng.u8(..8) {
-                0 if self.machine.status() == Status::Waiting => {
-                    self.input(world, Input::Withdraw);
-                }
                 1 if self.is_out_of_time(world.now) => self.input(world, Input::NotSent),
                 2 => self.input(world, Input::Queued),
                 _ => {}

@@ -107,6 +107,7 @@ fn failure(operation: Operation) -> Input {
     let error = Error::unavailable("injected fault");
     match operation {
         Operation::Attempt(_) => Input::Attempted(Err(error)),
+        Operation::Withdraw => Input::Withdrawn(Err(error)),
         Operation::Renew => Input::Renewed(Err(error)),
         Operation::Release | Operation::Linger(_) => Input::Released(Err(error)),
     }

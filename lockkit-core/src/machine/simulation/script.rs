@@ -82,6 +82,8 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         stops_early: rng.u8(..4) == 0,
         poll: (MS(100), MS(500)),
         store_has_queue: rng.bool(),
+        can_withdraw: true,
+        label: None,
         may_go_quiet: true,
         is_held_by_connection: false,
         stored_owner: (rng.u8(..8) == 0).then(|| "owner".into()),

@@ -68,6 +68,10 @@ impl Store {
                 free_in: Some(self.claims[0].expires.since(now)),
                 ..Busy::default()
             }))),
+            Operation::Withdraw => {
+                self.remove(client);
+                Input::Withdrawn(Ok(()))
+            }
             Operation::Renew if exists => {
                 self.put(request, now + self.ttl);
                 Input::Renewed(Ok(Some(lease)))

@@ -8,9 +8,10 @@
 mod free_keys;
 mod order;
 mod own_release;
+mod places;
 mod polls;
+mod sale;
 mod scenario;
-mod spares;
 mod store;
 
 use std::num::NonZeroU32;

@@ -116,8 +116,8 @@ async fn a_fifo_store_keeps_its_order_if_callers_time_out_behind_a_long_holder()
     let clients = [(); 2].map(|()| store.client(Settings::default()));
     let guard = clients[1].acquire("k").await.unwrap();
     for _ in 0..100 {
-        tokio::spawn(clients[0].acquire(Request::new("k").timeout(MS(1025))));
-        call(&clients[0], Request::new("k").timeout(Duration::from_secs(1))).await;
+        tokio::spawn(clients[0].acquire(Request::new("k").timeout(MS(725))));
+        call(&clients[0], Request::new("k").timeout(MS(700))).await;
         assert_eq!(clients[0].core().waiting(), 0, "a waiter was held back");
     }
 
@@ -131,20 +131,19 @@ async fn a_fifo_store_keeps_its_order_if_callers_time_out_behind_a_long_holder()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fifo_store_keeps_its_order_if_callers_time_out_between_hand_overs() {
-    let client = Store::new(Kind::Fifo, MS(2)).client(Settings::default());
+async fn a_fifo_store_keeps_its_order_if_callers_give_up_far_from_the_front() {
+    let store = Store::new(Kind::Fifo, MS(2));
+    let clients = [(); 2].map(|()| store.client(Settings::default()));
     let mut callers = Vec::new();
-    // Each hold and its hand-over last for two arrivals, so every other caller times out.
-    for _ in 0..200 {
-        callers.push(call(&client, Request::new("k").timeout(MS(1015))).await);
-        sleep(MS(2)).await;
+    for index in 0..40 {
+        let client = &clients[index % 3 % 2];
+        callers.push(call(client, unlimited()).await);
+        if index > 10 {
+            tokio::spawn(client.acquire(Request::new("k").timeout(MS(200))));
+        }
         assert_eq!(client.core().waiting(), 0, "a waiter was held back");
     }
-    let mut timeouts = 0;
-    for caller in callers {
-        timeouts += usize::from(caller.await.unwrap().is_none());
-    }
-    assert!(timeouts > 50, "{timeouts}");
+    assert!(grants(callers).await.is_sorted());
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,20 +177,9 @@ async fn oversubscribe(client: &Arc<dyn DistributedLock>) {
 async fn waiters_are_held_back_from_a_fifo_store_only_during_the_overload() {
     let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
     oversubscribe(&client).await;
-    for _ in 0..80 {
+    sleep(MS(1000)).await;
+    for _ in 0..40 {
         call(&client, unlimited()).await;
-    }
-    assert_eq!(client.core().waiting(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn timeouts_behind_a_long_holder_do_not_prolong_an_overload() {
-    let store = Store::new(Kind::Fifo, MS(20));
-    let client = store.client(Settings::default());
-    oversubscribe(&client).await;
-    let _guard = store.client(Settings::default()).acquire("k").await.unwrap();
-    for _ in 0..80 {
-        call(&client, Request::new("k").timeout(Duration::from_secs(1))).await;
     }
     assert_eq!(client.core().waiting(), 0);
 }

@@ -147,6 +147,14 @@ impl Store {
         self.state().keys.values().map(|entry| entry.holders.len() + entry.waiters.len()).sum()
     }
 
+    /// The stored claim with this `token`.
+    pub(super) fn claim(&self, token: Token) -> Claim {
+        let state = self.state();
+        let waiters = state.keys.values().flat_map(|entry| &entry.waiters).map(|(claim, _)| claim);
+        let holders = state.keys.values().flat_map(|entry| &entry.holders);
+        holders.chain(waiters).find(|claim| claim.token == token).unwrap().clone()
+    }
+
     fn now(&self) -> Instant {
         let _context = self.runtime.enter();
         Instant::now()
@@ -321,6 +329,14 @@ impl ClaimOps for ModelContender {
             self.store.state().abandoned.push(self.store.now());
         }
         Ok(Released::NotFound)
+    }
+
+    fn can_withdraw(&self) -> bool {
+        true
+    }
+
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.release(deadline).await.map(drop)
     }
 
     async fn watch(&mut self, _: Deadline) -> Result<Watched> {

@@ -47,7 +47,8 @@ pub(crate) struct SingleContender {
     /// Whether the server may store more than the claim's single string key: a queue entry, a
     /// writer-intent marker, or the effects of an unacknowledged request.
     needs_full_release: bool,
-    /// Whether the rollback of an under-replicated grant is unacknowledged, and may still run.
+    /// Whether a withdrawal, or the rollback of an under-replicated grant, is unacknowledged and may
+    /// still run.
     rollback_in_doubt: bool,
     /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
     retired_tokens: Vec<Token>,
@@ -406,8 +407,8 @@ impl SingleContender {
     /// delete a later grant that has the same token.
     async fn replace_token(&mut self, deadline: Deadline) -> Result<()> {
         if let Err(error) = self.release(deadline).await {
-            let text = "the claim reached fewer replicas than `wait_replicas` requires, and its \
-                        rollback was not acknowledged";
+            let text = "the removal of a claim that was withdrawn, or that reached fewer replicas \
+                        than `wait_replicas` requires, was not acknowledged";
             return Err(Error::unavailable(text).with_source(error));
         }
         self.retired_tokens.push(std::mem::replace(&mut self.claim.token, Token::new()));
@@ -548,6 +549,19 @@ impl ClaimOps for SingleContender {
             return Ok(self.release_plain(is_unchanged, deadline).await?);
         }
         Ok(Box::pin(self.end_claim(&self.full_release(self.claim.token), deadline)).await?)
+    }
+
+    fn can_withdraw(&self) -> bool {
+        true
+    }
+
+    async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
+        self.subscription = None;
+        let was_in_doubt = std::mem::replace(&mut self.rollback_in_doubt, true);
+        let release = self.full_release(self.claim.token);
+        let (response, _) = self.call(Sender::Background, &release, deadline).await?;
+        self.rollback_in_doubt = was_in_doubt || response.sent_twice;
+        reply::applied(&response.first()).map(drop)
     }
 
     async fn linger(

@@ -8,6 +8,7 @@ mod turns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::places::Places;
 use super::health::Health;
 use super::overload::{Departure, Overload};
 use super::own::OwnClaims;
@@ -27,19 +28,23 @@ pub(super) struct Context<'a, T> {
     pub(super) own: &'a OwnClaims<T>,
     pub(super) slice: &'a mut TimeSlice,
     pub(super) round_trip: Duration,
+    pub(super) hold_time: Duration,
     pub(super) woken: &'a mut Vec<T>,
 }
 
 impl<T> Context<'_, T> {
-    fn hand_over_time(&self) -> Duration {
-        self.round_trip * HAND_OVER_ROUND_TRIPS
-    }
-
     /// A claim that heads the key for longer than this is using it. One that has given up, or that
     /// releases at once, is gone after the hand-overs to it and from it.
     fn passage_time(&self) -> Duration {
-        self.hand_over_time() * 2
+        self.round_trip * HAND_OVER_ROUND_TRIPS * 2
     }
+}
+
+/// Orders the turns as a FIFO store does, or else by the arrival of their callers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    place: u64,
+    id: ClaimId,
 }
 
 #[derive(Debug)]
@@ -53,12 +58,11 @@ pub(super) struct Waiters<T> {
     /// The same waiters, by their deadline.
     deadlines: BTreeSet<(BootInstant, ClaimId)>,
     /// The waiters in [`WaiterState::HasTurn`].
-    turns: BTreeSet<ClaimId>,
+    turns: BTreeSet<Turn>,
+    places: Places,
     /// Limits the turns after a refusal, until grants or releases show that there is room again.
     max_turns: usize,
     history: HolderHistory,
-    /// How long the client's latest holder had waited.
-    served_at_age: Option<Duration>,
     overload: Overload,
     pub(super) health: Health,
 }
@@ -72,9 +76,9 @@ impl<T: Clone> Waiters<T> {
             queued: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             turns: BTreeSet::new(),
+            places: Places::new(now),
             max_turns: usize::MAX,
             history: HolderHistory::new(now),
-            served_at_age: None,
             overload: Overload::default(),
             health: Health::default(),
         }
@@ -88,8 +92,23 @@ impl<T: Clone> Waiters<T> {
         self.by_id.values().next().map(|waiter| waiter.mode)
     }
 
+    /// Whether nothing is left that affects the next waiter. If a few callers per timeout are too many for
+    /// a FIFO store, their client often has no waiter for a moment.
+    pub(super) fn is_obsolete(&self, now: BootInstant) -> bool {
+        self.by_id.is_empty() && !(self.is_fifo && self.overload.is_oversubscribed(now))
+    }
+
     pub(super) fn waiting(&self) -> usize {
         if self.is_fifo { self.queued.len() } else { self.by_id.len() }
+    }
+
+    fn first_turn(&self) -> Option<ClaimId> {
+        self.turns.first().map(|turn| turn.id)
+    }
+
+    /// Whether another waiter has an earlier turn.
+    fn is_behind_turn(&self, id: ClaimId) -> bool {
+        self.first_turn().is_some_and(|first| if self.is_fifo { first != id } else { first < id })
     }
 
     /// Whether another client has been found to hold the key since this one last had it.
@@ -100,7 +119,7 @@ impl<T: Clone> Waiters<T> {
     /// Whether a waiter is stalled, or an attempt of the first one is pending or due.
     pub(super) fn is_attempting(&self, now: BootInstant) -> bool {
         let has_stalled = self.by_id.len() > self.queued.len() + self.turns.len();
-        let first = self.turns.first().and_then(|id| self.by_id.get(id));
+        let first = self.first_turn().and_then(|id| self.by_id.get(&id));
         has_stalled || first.is_some_and(|first| first.attempt.is_some() || first.due <= now)
     }
 
@@ -112,36 +131,54 @@ impl<T: Clone> Waiters<T> {
         self.has_rival() || self.by_id.len() >= own.room(mode)
     }
 
-    pub(super) fn join(&mut self, cx: &mut Context<'_, T>, id: ClaimId, waiter: Waiter<T>) {
-        self.by_id.insert(id, Box::new(waiter));
-        self.move_to(id, WaiterState::Queued);
+    pub(super) fn join(&mut self, cx: &mut Context<'_, T>, id: ClaimId, mut waiter: Waiter<T>) {
+        if self.places.is_backlogged {
+            waiter.out_of_turn_at = NEVER;
+        }
+        self.insert(id, Box::new(waiter));
         self.overload.on_arrival();
         self.assign_turns(cx);
     }
 
-    pub(super) fn leave(&mut self, now: BootInstant, id: ClaimId) {
-        if let Some(waiter) = self.by_id.get(&id) {
-            self.overload.on_end_of_turn(now, waiter.state);
+    pub(super) fn leave(&mut self, cx: &Context<'_, T>, id: ClaimId, is_granted: bool) {
+        if let Some(waiter) = self.remove(id) {
+            self.overload.on_end_of_turn(cx.now, waiter.state);
+            self.record_wait(cx, &waiter, is_granted);
         }
-        self.move_to(id, WaiterState::Withdrawn);
-        self.by_id.remove(&id);
     }
 
-    fn move_to(&mut self, id: ClaimId, state: WaiterState) -> Option<&mut Waiter<T>> {
-        let waiter = self.by_id.get_mut(&id)?;
-        waiter.state = state;
-        self.queued.remove(&id);
-        self.turns.remove(&id);
-        self.deadlines.remove(&(waiter.deadline, id));
-        match state {
+    fn insert(&mut self, id: ClaimId, waiter: Box<Waiter<T>>) -> &mut Waiter<T> {
+        match waiter.state {
             WaiterState::Queued => {
                 self.queued.insert(id);
                 self.deadlines.insert((waiter.deadline, id));
             }
-            WaiterState::HasTurn { .. } => drop(self.turns.insert(id)),
-            WaiterState::Stalled | WaiterState::Withdrawn => {}
+            WaiterState::HasTurn { .. } => {
+                self.turns.insert(Turn { place: waiter.place, id });
+                self.places.counted += usize::from(waiter.mode != Mode::Shared);
+            }
+            WaiterState::Stalled => {}
+        }
+        self.by_id.entry(id).or_insert(waiter)
+    }
+
+    fn remove(&mut self, id: ClaimId) -> Option<Box<Waiter<T>>> {
+        let waiter = self.by_id.remove(&id)?;
+        self.queued.remove(&id);
+        self.deadlines.remove(&(waiter.deadline, id));
+        if self.turns.remove(&Turn { place: waiter.place, id }) {
+            self.places.counted -= usize::from(waiter.mode != Mode::Shared);
         }
         Some(waiter)
+    }
+
+    fn move_to(&mut self, id: ClaimId, state: WaiterState) -> Option<&mut Waiter<T>> {
+        let mut waiter = self.remove(id)?;
+        if self.is_fifo && waiter.state == WaiterState::Queued {
+            waiter.place = self.places.next_number();
+        }
+        waiter.state = state;
+        Some(self.insert(id, waiter))
     }
 
     pub(super) fn on_pending_attempt(
@@ -154,16 +191,13 @@ impl<T: Clone> Waiters<T> {
         match waiter.attempt {
             None => {
                 let had_room = !cx.own.explains_refusal(waiter.mode, self.turns.len().max(1));
-                waiter.attempt = Some(PendingAttempt {
-                    stalls_at: cx.now + stall_limit(options),
-                    had_room,
-                    follows_notification: waiter.is_notified,
-                });
+                waiter.attempt =
+                    Some(PendingAttempt { stalls_at: cx.now + stall_limit(options), had_room });
                 waiter.due = NEVER;
                 waiter.out_of_turn_at = NEVER;
                 waiter.is_notified = false;
             }
-            Some(attempt) if cx.now >= attempt.stalls_at => {
+            Some(attempt) if cx.now >= attempt.stalls_at && waiter.withdraw_at.is_none() => {
                 self.move_to(id, WaiterState::Stalled);
             }
             Some(_) => {}
@@ -171,7 +205,12 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn on_failure(&mut self, id: ClaimId, retry_at: BootInstant) {
-        if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
+        if let Some(waiter) = self.by_id.get_mut(&id)
+            && let Some(withdraw_at) = &mut waiter.withdraw_at
+        {
+            *withdraw_at = retry_at;
+            waiter.attempt = None;
+        } else if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
             waiter.attempt = None;
             waiter.due = NEVER;
             // The failed attempt may have taken the lock.
@@ -188,9 +227,12 @@ impl<T: Clone> Waiters<T> {
         subscribes: bool,
     ) {
         let now = cx.now;
-        let is_first = self.turns.first().is_none_or(|first| id <= *first);
+        let is_first = !self.is_behind_turn(id);
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
         let attempt = waiter.attempt.take();
+        if waiter.withdraw_at.is_some() {
+            return;
+        }
         if attempt.is_none_or(|attempt| attempt.had_room)
             && !cx.own.explains_refusal(waiter.mode, 1)
         {
@@ -227,10 +269,12 @@ impl<T: Clone> Waiters<T> {
         if state == WaiterState::Stalled || (self.is_fifo && state == WaiterState::Queued) {
             self.move_to(id, WaiterState::HasTurn { since: now });
         }
-        if !self.is_fifo && !was_early {
+        if self.is_fifo {
+            self.end_check(cx, id);
+        } else if !was_early {
             self.max_turns = 1;
             while let Some(&second) = self.turns.iter().nth(1) {
-                self.move_to(second, WaiterState::Queued);
+                self.move_to(second.id, WaiterState::Queued);
             }
         }
     }
@@ -247,8 +291,7 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode, age: Duration) {
-        self.served_at_age = Some(age);
+    pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode) {
         self.history = HolderHistory::new(now);
         // Other clients may hold the remaining permits, so their turns only double per round trip.
         self.max_turns = match mode {
@@ -259,7 +302,7 @@ impl<T: Clone> Waiters<T> {
 
     /// Whether the waiters that are next need a claim in `mode` to end.
     pub(super) fn waits_for(&self, mode: Mode) -> bool {
-        let next = self.turns.first().and_then(|id| self.by_id.get(id));
+        let next = self.first_turn().and_then(|id| self.by_id.get(&id));
         mode != Mode::Shared || next.is_none_or(|next| next.mode != mode)
     }
 
@@ -277,8 +320,8 @@ impl<T: Clone> Waiters<T> {
         }
         // The oldest waiter may be stalled, and have no subscription.
         let oldest = self.by_id.keys().next().copied();
-        for id in self.turns.iter().chain(&oldest) {
-            if let Some(waiter) = self.by_id.get_mut(id)
+        for id in self.turns.iter().map(|turn| turn.id).chain(oldest) {
+            if let Some(waiter) = self.by_id.get_mut(&id)
                 && !waiter.is_notified
                 && cx.own.room(waiter.mode) > 0
             {
@@ -288,31 +331,28 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    pub(super) fn on_giving_up(&mut self, cx: &mut Context<'_, T>, departure: Departure) {
-        if !departure.is_wasted && self.has_long_holder(cx.now, departure.age) {
-            return;
-        }
-        self.overload.on_giving_up(cx.now, departure);
-        if self.is_fifo && departure.is_wasted && self.overload.is_oversubscribed(cx.now) {
-            self.withdraw_places(cx, departure);
+    pub(super) fn on_giving_up(&mut self, cx: &Context<'_, T>, departure: Departure) {
+        if departure.is_wasted || !self.has_long_holder(cx, departure.age) {
+            self.overload.on_giving_up(cx.now, departure);
         }
     }
 
-    /// Whether the key would lose a hand-over if this waiter gave up now.
+    /// Whether this waiter would be next, so that the key could lose a hand-over if it gave up now.
     pub(super) fn would_waste_turn(&self, cx: &Context<'_, T>, id: ClaimId) -> bool {
         let Some(waiter) = self.by_id.get(&id) else { return false };
-        if self.is_fifo {
-            return self.turns.first() == Some(&id) && self.is_at_front(cx, waiter);
-        }
-        if waiter.attempt.is_none() && self.has_long_holder(cx.now, cx.now.since(waiter.arrived)) {
+        // On a FIFO store, a waiter also sends an attempt whenever the one before it gives up.
+        let may_be_granted = waiter.attempt.is_some() && !self.is_fifo;
+        if !may_be_granted && self.has_long_holder(cx, cx.now.since(waiter.arrived)) {
             return false;
         }
-        waiter.has_turn() || self.by_id.keys().next() == Some(&id)
+        (waiter.has_turn() && !self.has_place_before(id)) || self.by_id.keys().next() == Some(&id)
     }
 
     /// Whether a waiter of this `age` has spent most of its wait behind the current holder. If it gives
     /// up, the length of the queue is not the cause.
-    fn has_long_holder(&self, now: BootInstant, age: Duration) -> bool {
-        now.since(self.history.holder_since) > age / 2
+    fn has_long_holder(&self, cx: &Context<'_, T>, age: Duration) -> bool {
+        // A FIFO store notifies only the next waiter, so the holder may have changed unseen.
+        let is_seen = !self.is_fifo || self.history.held_for() > cx.passage_time();
+        is_seen && cx.now.since(self.history.holder_since) > age / 2
     }
 }

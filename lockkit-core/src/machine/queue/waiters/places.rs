@@ -1,87 +1,247 @@
-//! On a FIFO store, a turn is a *place* in the store's queue, and normally every waiter has one.
+//! On a FIFO store, a turn is a *place* in the store's queue.
 //!
-//! A place that is abandoned at the front costs the key a hand-over. On an oversubscribed key, the
-//! client therefore only takes the places for its next few grants, and gives up those that would reach
-//! the front too late. Their callers go on waiting in the client, with their spare claims.
+//! Each waiter has its own place, which is strict FIFO, until the client is *backlogged*: it has many
+//! waiters, or they keep giving up while others arrive. A long queue would slow down the store, and a
+//! place that is abandoned at the front costs the key a hand-over. Until it has no waiter left and none has
+//! given up for a while, a backlogged client therefore follows two rules:
 //!
-//! Only a claim with a spare is withdrawn, and an acquire gets one if its client already has waiters for
-//! the key. The callers of a first burst have none, but they give up together, which costs few grants.
+//! - **It keeps one *run* of places**, and withdraws the others from the end. A run has as many places as
+//!   can hold the key together. The next run is taken at once, when no place is left, or the client holds
+//!   the key and has used half of them. Readers cost no hand-overs among themselves, and do not count.
+//! - **Its places belong to the client.** A granted claim goes to the oldest waiter that can use it, and a
+//!   caller that gives up leaves its place to another waiter. Both [exchange](crate::machine::exchange)
+//!   the claims of two callers.
+//!
+//! A caller that can use no other claim relies on the [choice](super::turns) of who gets the next place.
 
-use super::{Context, Waiters};
+use std::mem::swap;
+
+use super::{Context, HAND_OVER_ROUND_TRIPS, Waiters};
+use crate::machine::NEVER;
 use crate::machine::queue::ClaimId;
-use crate::machine::queue::overload::Departure;
 use crate::machine::queue::own::capacity;
+use crate::machine::queue::pace::{Demand, Pace};
 use crate::machine::queue::waiter::{Waiter, WaiterState};
+use crate::machine::timing::TICK;
+use crate::types::{BootInstant, Mode};
 
-/// The newest places for this many grants are never withdrawn.
-const KEPT_GRANTS: usize = 2;
+/// A client with more waiters for a key is backlogged.
+const MAX_WAITERS_IN_ORDER: usize = 32;
 
-impl<T: Clone> Waiters<T> {
-    /// Whether an earlier claim has a place.
-    pub(crate) fn has_place_before(&self, id: ClaimId) -> bool {
-        self.is_fifo && self.turns.first().is_some_and(|first| *first < id)
+#[derive(Debug)]
+pub(super) struct Places {
+    pub(super) is_backlogged: bool,
+    /// The number of places, apart from those of readers.
+    pub(super) counted: usize,
+    taken: u64,
+    pace: Pace,
+    /// The number of the latest place that was taken during a rest.
+    check: Option<u64>,
+    /// The waiter whose timer ends the rest, and when.
+    alarm: Option<(ClaimId, BootInstant)>,
+}
+
+impl Places {
+    pub(super) fn new(now: BootInstant) -> Self {
+        let pace = Pace::new(now);
+        Self { is_backlogged: false, counted: 0, taken: 0, pace, check: None, alarm: None }
     }
 
-    pub(super) fn take_places(&mut self, cx: &mut Context<'_, T>) {
-        if !self.overload.is_oversubscribed(cx.now) {
+    pub(super) fn alarm_for(&self, id: ClaimId) -> BootInstant {
+        self.alarm.filter(|(waiter, _)| *waiter == id).map_or(NEVER, |(_, at)| at)
+    }
+
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.taken += 1;
+        self.taken
+    }
+}
+
+impl<T: Clone> Waiters<T> {
+    /// Whether another claim has an earlier place.
+    pub(crate) fn has_place_before(&self, id: ClaimId) -> bool {
+        self.is_fifo && self.is_behind_turn(id)
+    }
+
+    pub(super) fn adjust_places(&mut self, cx: &mut Context<'_, T>) {
+        self.places.is_backlogged |=
+            self.by_id.len() > MAX_WAITERS_IN_ORDER || self.overload.is_oversubscribed(cx.now);
+        if !self.places.is_backlogged {
             while let Some(&id) = self.queued.first() {
                 self.give_turn(cx, id, cx.now);
             }
             return;
         }
 
-        // Places are taken together, and only when the earlier ones no longer fill the key. Their requests
-        // would otherwise delay a hand-over on the same connection.
-        let Some(mode) = self.last_mode().or(self.first_mode()) else { return };
-        if self.turns.len() >= cx.own.room(mode) {
-            return;
-        }
-        while self.turns.len() < self.max_places()
-            && let Some((id, _)) = self.next_waiter(cx)
+        while let Some((id, last)) = self.last_excess_place()
+            && last.can_withdraw
         {
+            self.withdraw(cx, id);
+        }
+        self.take_run(cx);
+    }
+
+    fn run_length(&self, mode: Mode) -> usize {
+        capacity(mode)
+    }
+
+    /// The last place, if the client has more than one run.
+    fn last_excess_place(&self) -> Option<(ClaimId, &Waiter<T>)> {
+        if self.places.counted <= 1 {
+            return None;
+        }
+        let (id, last) = self.places_from_last().find(|(_, last)| last.mode != Mode::Shared)?;
+        (self.places.counted > self.run_length(last.mode)).then_some((id, last))
+    }
+
+    fn places_from_last(&self) -> impl Iterator<Item = (ClaimId, &Waiter<T>)> {
+        self.turns.iter().rev().filter_map(|turn| Some((turn.id, &**self.by_id.get(&turn.id)?)))
+    }
+
+    fn take_run(&mut self, cx: &mut Context<'_, T>) {
+        let left = self.places.counted;
+        let is_holding = cx.own.holders().next().is_some();
+        let alarm = self.places.alarm.take();
+        while let Some((id, next)) = self.next_waiter(cx) {
+            if next.mode != Mode::Shared {
+                let length = self.run_length(next.mode);
+                let is_due = left == 0 || (is_holding && left <= length / 2);
+                if !is_due || self.places.counted >= length {
+                    return;
+                }
+                if self.places.pace.is_resting(cx.now) {
+                    return self.rest(cx, id, alarm);
+                }
+            }
             self.give_turn(cx, id, cx.now);
         }
     }
 
-    fn max_places(&self) -> usize {
-        self.last_mode().map_or(1, capacity).saturating_mul(self.overload.grants_ahead())
-    }
-
-    /// Whether the client's first place has reached the front of the store's queue. If places are
-    /// abandoned faster than notifications travel, only its age or the changing holders show that.
-    pub(super) fn is_at_front(&self, cx: &Context<'_, T>, first: &Waiter<T>) -> bool {
-        if self.history.held_for() > cx.passage_time() {
-            return false;
+    /// Lets the `next` waiter check the key if that is due. Otherwise sets an alarm, which replaces `old`.
+    fn rest(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        next: ClaimId,
+        old: Option<(ClaimId, BootInstant)>,
+    ) {
+        if self.places.counted > 0 {
+            return;
         }
-        let age = cx.now.since(first.arrived);
-        first.attempt.is_some_and(|attempt| attempt.follows_notification)
-            || self.served_at_age.is_some_and(|served| served.abs_diff(age) < cx.passage_time())
-            || self.history.has_moved_since(cx.now - cx.hand_over_time())
-            || self.overload.is_oversubscribed(cx.now)
+        let at = self.places.pace.next_place_at();
+        if cx.now >= at {
+            self.give_turn(cx, next, cx.now);
+            self.places.check = Some(self.places.taken);
+            return;
+        }
+
+        let Some((oldest, waiter)) = self.queued().next() else { return };
+        if old != Some((oldest, at)) {
+            cx.woken.push(waiter.handle.clone());
+        }
+        self.places.alarm = Some((oldest, at));
     }
 
-    /// Withdraws the waiters that would reach the front just as they give up, like the one that has
-    /// departed. They have used half of their timeout, and have less than half of its wait left.
-    /// If it was dropped, they are expected to be dropped at the same age.
-    pub(super) fn withdraw_places(&mut self, cx: &mut Context<'_, T>, departure: Departure) {
-        let now = cx.now;
-        let is_too_late = |waiter: &Waiter<T>| {
-            let age = now.since(waiter.arrived);
-            let gives_up_at = if departure.was_dropped && age <= departure.age {
-                waiter.deadline.min(waiter.arrived + departure.age)
-            } else {
-                waiter.deadline
-            };
-            waiter.has_spare && gives_up_at < now + age.min(departure.age / 2)
+    /// Withdraws the place of `id`, which has been refused, if it was only a check.
+    pub(super) fn end_check(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
+        let Some(waiter) = self.by_id.get(&id) else { return };
+        if self.places.check.take_if(|check| *check == waiter.place).is_some()
+            && self.places.pace.is_resting(cx.now)
+            && waiter.can_withdraw
+            && let Some(demand) = self.demand(cx)
+        {
+            self.places.pace.on_check(cx.now, demand);
+            self.withdraw(cx, id);
+        }
+    }
+
+    fn demand(&self, cx: &Context<'_, T>) -> Option<Demand> {
+        let grant_time = cx.hold_time + cx.round_trip * HAND_OVER_ROUND_TRIPS;
+        Some(Demand { patience: self.overload.patience(cx.now)?, grant_time })
+    }
+
+    /// Adjusts the pace to a waiter that has left.
+    pub(super) fn record_wait(
+        &mut self,
+        cx: &Context<'_, T>,
+        waiter: &Waiter<T>,
+        is_granted: bool,
+    ) {
+        let WaiterState::HasTurn { since } = waiter.state else { return };
+        if !self.places.is_backlogged || waiter.mode == Mode::Shared {
+            return;
+        }
+
+        let wait = cx.now.since(since);
+        let width = self.run_length(waiter.mode);
+        let was_free = is_granted && self.places.check == Some(waiter.place);
+        match self.demand(cx) {
+            Some(demand) if !is_granted => self.places.pace.on_abandon(cx.now, wait, width, demand),
+            Some(demand) if !was_free => self.places.pace.on_grant(cx.now, wait, width, demand),
+            _ => self.places.pace = Pace::new(cx.now),
+        }
+    }
+
+    fn withdraw(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
+        if let Some(waiter) = self.move_to(id, WaiterState::Queued) {
+            waiter.withdraw_at = Some(cx.now);
+            cx.woken.push(waiter.handle.clone());
+        }
+    }
+
+    /// Records that the store's queue does not have the claim of a waiter that was to be withdrawn.
+    pub(crate) fn on_withdrawn(&mut self, now: BootInstant, id: ClaimId) {
+        if let Some(waiter) = self.by_id.get_mut(&id)
+            && waiter.withdraw_at.take().is_some()
+        {
+            // It may have been given another turn already.
+            waiter.due = now;
+            waiter.out_of_turn_at = NEVER;
+            waiter.blocker_poll_at = NEVER;
+        }
+    }
+
+    /// The waiter that should have the claim that was granted to `id`, if that is another one.
+    pub(crate) fn recipient(&self, cx: &Context<'_, T>, id: ClaimId) -> Option<&T> {
+        if !self.places.is_backlogged {
+            return None;
+        }
+        let granted = self.by_id.get(&id).filter(|granted| granted.profile.is_some())?;
+        // A caller that will be dropped must also finish its work.
+        let time = cx.hold_time + cx.round_trip + TICK;
+        let (oldest, waiter) = self.by_id.iter().find(|(_, waiter)| {
+            waiter.can_use_claim_of(granted) && self.overload.will_stay(cx.now, waiter, time)
+        })?;
+        (*oldest != id).then_some(&waiter.handle)
+    }
+
+    /// The waiter that should take over the place of `id`, whose caller is giving up. That is the newest
+    /// one without a place, or else the one with the last place.
+    pub(crate) fn heir(&self, now: BootInstant, id: ClaimId) -> Option<&T> {
+        if !self.places.is_backlogged {
+            return None;
+        }
+        let leaving = self.by_id.get(&id).filter(|leaving| leaving.has_turn())?;
+        let is_eligible = |(_, waiter): &(ClaimId, &Waiter<T>)| {
+            waiter.can_use_claim_of(leaving) && now < waiter.deadline
         };
-        let kept = capacity(departure.mode).saturating_mul(KEPT_GRANTS);
-        let older: Vec<_> = self.turns.iter().rev().skip(kept).copied().collect();
-        for id in older {
-            if self.by_id.get(&id).is_some_and(|waiter| is_too_late(waiter))
-                && let Some(waiter) = self.move_to(id, WaiterState::Withdrawn)
-            {
-                cx.woken.push(waiter.handle.clone());
-            }
+        if self.last_excess_place().is_none()
+            && let Some((_, unplaced)) = self.queued().rev().find(is_eligible)
+        {
+            return Some(&unplaced.handle);
         }
+        let mut behind = self.places_from_last().take_while(|(other, _)| *other != id);
+        behind.find(is_eligible).map(|(_, last)| &last.handle)
+    }
+
+    /// Swaps the claims of two waiters. Each id stays with its caller.
+    pub(crate) fn swap_claims(&mut self, first_id: ClaimId, second_id: ClaimId) {
+        let (Some(mut first), Some(mut second)) = (self.remove(first_id), self.remove(second_id))
+        else {
+            return;
+        };
+        swap(&mut first.arrived, &mut second.arrived);
+        swap(&mut first.deadline, &mut second.deadline);
+        self.insert(first_id, second);
+        self.insert(second_id, first);
     }
 }

@@ -14,7 +14,7 @@ use super::{Context, Waiters};
 use crate::machine::NEVER;
 use crate::machine::queue::overload::has_time;
 use crate::machine::queue::waiter::{Waiter, WaiterState};
-use crate::machine::queue::{ClaimId, NextAttempt, Prospect};
+use crate::machine::queue::{Action, ClaimId, NextAttempt, Prospect};
 use crate::machine::timing::{DEFAULT_POLL_MIN, TICK};
 use crate::types::{BootInstant, Mode};
 
@@ -26,7 +26,7 @@ impl<T> Context<'_, T> {
 }
 
 impl<T: Clone> Waiters<T> {
-    /// Returns the next attempt of a waiter, or `None` if it must leave the store's queue.
+    /// Returns the next attempt of a waiter.
     pub(crate) fn next_attempt(
         &mut self,
         cx: &mut Context<'_, T>,
@@ -35,7 +35,7 @@ impl<T: Clone> Waiters<T> {
         self.skip_if_out_of_time(cx, id);
         self.assign_turns(cx);
 
-        let waiter = self.by_id.get(&id).filter(|waiter| waiter.state != WaiterState::Withdrawn)?;
+        let waiter = self.by_id.get(&id)?;
         let pause_end = cx.slice.pause_end();
         let has_room = cx.own.room(waiter.mode) > 0;
         let is_unopposed = !self.is_fifo && !self.has_rival() && pause_end <= waiter.due;
@@ -47,11 +47,13 @@ impl<T: Clone> Waiters<T> {
             Prospect::Poll
         };
         let stalls_at = match waiter.attempt {
+            _ if waiter.withdraw_at.is_some() => NEVER,
             Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
-            _ => NEVER,
+            _ => self.places.alarm_for(id),
         };
         Some(NextAttempt {
             at: waiter.next_attempt_at(pause_end),
+            action: if waiter.withdraw_at.is_some() { Action::Withdraw } else { Action::Attempt },
             prospect,
             is_blocked: waiter.state == WaiterState::Queued || (!has_room && !self.is_fifo),
             overlap: None,
@@ -82,7 +84,7 @@ impl<T: Clone> Waiters<T> {
 
     pub(crate) fn assign_turns(&mut self, cx: &mut Context<'_, T>) {
         if self.is_fifo {
-            self.take_places(cx);
+            self.adjust_places(cx);
         } else {
             // The client's own release wakes the next waiter, so it only polls in case the lock is lost.
             let can_rest = cx.own.has_whole_key() && !self.waits_in_session;
@@ -92,7 +94,7 @@ impl<T: Clone> Waiters<T> {
             }
         }
 
-        if let Some(first) = self.turns.first().and_then(|id| self.by_id.get_mut(id))
+        if let Some(first) = self.first_turn().and_then(|id| self.by_id.get_mut(&id))
             && let Some(poll_at) = first.polls.on_becoming_first(cx.now)
         {
             first.due = first.due.min(poll_at);
@@ -109,8 +111,8 @@ impl<T: Clone> Waiters<T> {
     }
 
     /// The mode of the waiters that the next one would join.
-    pub(super) fn last_mode(&self) -> Option<Mode> {
-        Some(self.by_id.get(self.turns.last()?)?.mode)
+    fn last_mode(&self) -> Option<Mode> {
+        Some(self.by_id.get(&self.turns.last()?.id)?.mode)
     }
 
     /// The next waiter, if it can hold the key together with those that have a turn.
@@ -150,7 +152,7 @@ impl<T: Clone> Waiters<T> {
         self.queued().find(|(_, waiter)| self.overload.will_stay(cx.now, waiter, time))
     }
 
-    fn queued(&self) -> impl DoubleEndedIterator<Item = (ClaimId, &Waiter<T>)> {
+    pub(super) fn queued(&self) -> impl DoubleEndedIterator<Item = (ClaimId, &Waiter<T>)> {
         self.queued.iter().filter_map(|id| Some((*id, self.by_id.get(id)?.as_ref())))
     }
 }

@@ -1,0 +1,199 @@
+//! A backlogged client keeps few places in a FIFO store's queue, and its callers share them.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::{DistributedLock, Error, EventKind, LockExt, Request, Result, Settings};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::sale::{CAPACITY, Sale};
+use super::store::{Kind, Store};
+use crate::common::MS;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sends 300 requests in 3 s, and returns the result and the duration of each.
+async fn oversubscribe(client: &Arc<dyn DistributedLock>) -> Vec<(Result<()>, Duration)> {
+    let mut callers = JoinSet::new();
+    for _ in 0..300 {
+        let acquire = client.acquire(Request::new("k").timeout(TIMEOUT));
+        let start = Instant::now();
+        callers.spawn(async move { (acquire.await.map(drop), start.elapsed()) });
+        sleep(MS(10)).await;
+    }
+    callers.join_all().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_fails_at_its_own_timeout() {
+    let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+    let mut failures = 0;
+    for (result, took) in oversubscribe(&client).await {
+        let Err(error) = result else { continue };
+        assert!(error.is_busy(), "{error}");
+        assert!(matches!(&error, Error::NotAcquired(busy) if busy.waited == took), "{error}");
+        assert!(took.abs_diff(TIMEOUT) <= MS(1), "{took:?}");
+        failures += 1;
+    }
+    assert!(failures > 150, "{failures}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_event_ends_the_wait_of_each_claim() {
+    let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+    let mut events = client.core().events();
+    oversubscribe(&client).await;
+
+    let mut waiting = HashSet::new();
+    let mut ended = 0;
+    while let Some(event) = events.try_recv() {
+        let Some(claim) = event.claim else { continue };
+        match event.kind {
+            EventKind::Waiting => assert!(waiting.insert(claim.token)),
+            EventKind::Acquired { after_waiting, .. }
+            | EventKind::AcquireFailed { after_waiting, .. }
+            | EventKind::AcquireCancelled { after_waiting, .. } => {
+                assert_eq!(waiting.remove(&claim.token), after_waiting);
+                ended += 1;
+            }
+            _ => {}
+        }
+    }
+    assert_eq!(events.missed(), 0);
+    assert_eq!(ended, 300);
+    assert!(waiting.is_empty(), "{waiting:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_are_not_dropped_like_the_others_are_served() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let client = store.client(Settings::default());
+    let mut patient = JoinSet::new();
+    for index in 0..300 {
+        let acquire = client.acquire(Request::new("k").wait_forever());
+        if index % 10 == 0 {
+            patient.spawn(async { drop(acquire.await.unwrap()) });
+        } else {
+            tokio::spawn(async { drop(tokio::time::timeout(TIMEOUT, acquire).await) });
+        }
+        sleep(MS(10)).await;
+    }
+
+    let served = tokio::time::timeout(TIMEOUT * 5, patient.join_all()).await;
+    assert!(served.is_ok(), "a caller without a timeout starved");
+    sleep(TIMEOUT).await;
+    assert_eq!(store.entries(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_the_client_does_not_end_the_wait_of_a_caller() {
+    // The client becomes backlogged in this period.
+    for closed_after in (200..1400).step_by(100).map(MS) {
+        let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+        let close = async {
+            sleep(closed_after).await;
+            client.core().close(Duration::ZERO).await;
+        };
+        let (results, ()) = tokio::join!(oversubscribe(&client), close);
+        for (result, took) in results {
+            let Err(error) = result else { continue };
+            assert!(error.is_busy() || took.is_zero(), "after {took:?}: {error}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_key_is_used_whatever_the_timeout_and_the_number_of_clients() {
+    for (instances, timeout) in [(3, 30_000), (3, 2000), (30, 500), (3, 100)] {
+        let sale = Sale::new(instances, timeout);
+        let outcome = sale.run().await;
+        assert!(outcome.rate >= CAPACITY * 0.8, "{sale:?}: {outcome:?}");
+        assert!(outcome.longest_queue <= 128, "{sale:?}: {outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_with_their_own_labels_are_held_back_too() {
+    for (instances, timeout) in [(3, 30_000), (10, 2000), (15, 500)] {
+        let sale = Sale { has_labels: true, ..Sale::new(instances, timeout) };
+        let outcome = sale.run().await;
+        assert!(outcome.rate >= CAPACITY * 0.8, "{sale:?}: {outcome:?}");
+        assert!(outcome.longest_queue <= 128, "{sale:?}: {outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rarely_used_client_is_served_beside_busy_ones() {
+    for (instances, timeout) in [(3, 2000), (30, 2000), (3, 500), (15, 500)] {
+        let sale = Sale { rate: 300.0, ..Sale::new(instances, timeout) };
+        let outcome = sale.run().await;
+        assert!(outcome.quiet_share >= 0.8, "{sale:?}: {outcome:?}");
+    }
+}
+
+/// The clients rest for longer than a timeout, so only a check can find the key free.
+#[tokio::test(start_paused = true)]
+async fn a_resting_client_gets_a_key_that_the_others_have_left() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let clients: Vec<_> = (0..30).map(|_| store.client(Settings::default())).collect();
+    let request = || Request::new("k").timeout(MS(500));
+    for client in clients.iter().cycle().take(3000) {
+        let acquire = client.acquire(request());
+        tokio::spawn(async { drop(acquire.await) });
+        sleep(MS(5)).await;
+    }
+
+    sleep(MS(500)).await;
+    for client in &clients[..5] {
+        client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
+}
+
+/// The callers differ in every option that they need not share, and in two that they must.
+#[tokio::test(start_paused = true)]
+async fn a_caller_gets_a_claim_with_its_own_options() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let client = store.client(Settings::default());
+    let mut callers = JoinSet::new();
+    for index in 0..400_u64 {
+        let label = format!("group {}", index % 2);
+        let ttl = MS(10_000 * (1 + index / 2 % 2));
+        let max_hold = MS(100 + index);
+        let request = Request::new("k").timeout(TIMEOUT).ttl(ttl).max_hold(max_hold);
+        let acquire = client.acquire(request.label(label.as_str()));
+        let store = Arc::clone(&store);
+        callers.spawn(async move {
+            let guard = acquire.await.ok()?;
+            let claim = store.claim(guard.token());
+            assert_eq!((claim.label.as_deref(), claim.ttl), (Some(label.as_str()), ttl));
+            assert_eq!(guard.remaining(), max_hold);
+            Some(())
+        });
+        sleep(MS(10)).await;
+    }
+    assert!(callers.join_all().await.into_iter().flatten().count() > 80);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_place_outlasts_the_caller_that_took_it() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let [holder, busy, other] = [(); 3].map(|()| store.client(Settings::default()));
+    let guard = holder.acquire("k").await.unwrap();
+    let mut callers = Vec::new();
+    for _ in 0..40 {
+        callers.push(tokio::spawn(busy.acquire(Request::new("k").wait_forever())));
+        sleep(MS(50)).await;
+    }
+    assert_eq!(store.entries(), 2, "the client has kept more than one run");
+
+    let _behind = tokio::spawn(other.acquire(Request::new("k").wait_forever()));
+    for caller in callers.drain(..10) {
+        sleep(MS(50)).await;
+        caller.abort();
+    }
+    drop(guard);
+    let oldest = tokio::time::timeout(TIMEOUT, callers.remove(0)).await;
+    assert!(matches!(oldest, Ok(Ok(Ok(_)))), "{oldest:?}");
+}
