@@ -9,7 +9,7 @@ use lockkit_core::support::Mutex;
 use lockkit_core::testing::{now, sleep};
 use lockkit_core::{
     Admin, Attempt, BootInstant, Claim, ClaimOps, Contender, Core, Deadline, DistributedLock,
-    Error, Key, Released, Renewal, Result, Resumption, Stage, Token,
+    Error, Key, Lease, Released, Renewal, Result, Resumption, Stage, Token,
 };
 use tokio::sync::Notify;
 
@@ -366,6 +366,10 @@ impl ClaimOps for FaultyContender {
 
     async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
         self.inner.withdraw(deadline).await
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        self.inner.follow()
     }
 
     fn stored_tokens(&self) -> Vec<Token> {

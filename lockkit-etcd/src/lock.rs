@@ -128,6 +128,7 @@ fn capabilities(names: Option<Names>) -> Capabilities {
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;
     // Raw names can nest, so different keys can be claims on one lock.
+    capabilities.forms_chains = true;
     capabilities.forms_batches = names != Some(Names::Raw);
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;

@@ -149,6 +149,7 @@ fn capabilities() -> Capabilities {
     capabilities.has_one_fence_counter = true;
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
+    capabilities.forms_chains = true;
     capabilities.shared = true;
     capabilities.permits = true;
     capabilities.inspection = true;

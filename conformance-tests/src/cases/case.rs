@@ -57,6 +57,8 @@ pub enum Requirement {
     Detach,
     /// Batches of concurrent acquires and releases.
     Batches,
+    /// Claims that follow another one of their client without a request.
+    Chains,
 }
 
 impl Requirement {
@@ -88,6 +90,7 @@ impl Requirement {
                     .then(|| "no expiring leases".to_owned());
             }
             Self::Batches => return (!capabilities.forms_batches).then(|| "no batches".to_owned()),
+            Self::Chains => return (!capabilities.forms_chains).then(|| "no chains".to_owned()),
             Self::ManyClaims => {
                 let per_claim = capabilities.lease == LeaseKind::Connection;
                 return per_claim.then(|| "a connection for each claim".to_owned());

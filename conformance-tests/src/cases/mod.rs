@@ -14,6 +14,7 @@ mod batches;
 mod blocking;
 mod cancel;
 pub(crate) mod case;
+mod chains;
 mod close;
 mod connections;
 mod contender;
@@ -70,6 +71,7 @@ pub fn all() -> Vec<Case> {
         batches::cases(),
         blocking::cases(),
         also_batched(cancel::cases()),
+        chains::cases(),
         close::cases(),
         contender::cases(),
         delayed::cases(),

@@ -159,6 +159,7 @@ impl<'a> ChaosTest<'a> {
         finish(&processes, &messages, &mut history);
         report(&history, took, &logs);
         assert_ne!(history.batched, Some(0), "HISTORIES_SEED={seed}: no batch was confirmed");
+        assert_ne!(history.chained, Some(0), "HISTORIES_SEED={seed}: no claim followed another");
         let stuck: Vec<_> = logs.iter().flat_map(|log| &log.without_recovery).collect();
         assert!(stuck.is_empty(), "HISTORIES_SEED={seed}: grants did not resume after {stuck:?}");
 
@@ -369,6 +370,9 @@ fn report(history: &History, took: Duration, logs: &[FaultLog]) {
     println!("{} stalls, {stalled:?} in total", history.stalls.len());
     if let Some(batched) = history.batched {
         println!("{batched} requests were confirmed in batches");
+    }
+    if let Some(chained) = history.chained {
+        println!("{chained} claims followed another");
     }
     for log in logs {
         println!("faults: {log}");

@@ -149,6 +149,9 @@ async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
     if capabilities.forms_batches {
         println!("batched {}", lock.core().batched_requests());
     }
+    if capabilities.forms_chains {
+        println!("chained {}", lock.core().chained_grants());
+    }
     println!("done");
 }
 

@@ -21,6 +21,8 @@ pub(super) enum Message {
     Stall(Stall),
     /// How many of the worker's requests were confirmed in batches, if its client forms any.
     Batched(u64),
+    /// How many of the worker's claims started as followers, if its client forms chains.
+    Chained(u64),
     /// The worker finished its tasks and closed its client.
     Done,
     /// The worker with this index exited before it sent `Done`.
@@ -36,7 +38,8 @@ fn parse_message(index: usize, line: &str) -> Option<Message> {
         _ => None,
     };
     let batched = || line.strip_prefix("batched ")?.parse().ok().map(Message::Batched);
-    pass().or_else(stall).or_else(status).or_else(batched)
+    let chained = || line.strip_prefix("chained ")?.parse().ok().map(Message::Chained);
+    pass().or_else(stall).or_else(status).or_else(batched).or_else(chained)
 }
 
 /// The records of all workers.
@@ -45,6 +48,7 @@ pub(super) struct History {
     pub(super) passes: Vec<LockCycle>,
     pub(super) stalls: Vec<Stall>,
     pub(super) batched: Option<u64>,
+    pub(super) chained: Option<u64>,
 }
 
 /// A worker process that can be restarted with the same configuration.
@@ -142,6 +146,7 @@ pub(super) fn receive_until(
             Message::Pass(pass) => history.passes.push(pass.clone()),
             Message::Stall(stall) => history.stalls.push(stall.clone()),
             Message::Batched(count) => *history.batched.get_or_insert(0) += count,
+            Message::Chained(count) => *history.chained.get_or_insert(0) += count,
             Message::Exited(index) => panic!("worker {index} exited unexpectedly"),
             Message::Ready | Message::Done => {}
         }

@@ -50,6 +50,11 @@ pub(super) fn workloads(config: &ChildConfig, capabilities: &Capabilities) -> Ve
             .map(|index| keys(&format!("burst{index}"), 12));
         workloads.extend(vec![Workload { in_bursts: true, ..exclusive(keys.concat(), 1) }; 12]);
     }
+    if capabilities.forms_chains {
+        // The tasks of a burst wait behind each other, and behind those of one other process.
+        let keys = vec![format!("chain{}", config.index / 2)];
+        workloads.extend(vec![Workload { in_bursts: true, ..exclusive(keys, 1) }; 6]);
+    }
     // Hold for up to three TTLs, to exercise renewal.
     let long = u64::try_from(3 * config.ttl.as_millis()).unwrap_or(u64::MAX);
     workloads.push(exclusive(keys("long", 3), long));

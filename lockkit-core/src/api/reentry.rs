@@ -39,6 +39,7 @@ impl ExplicitOptions {
             attempts: _,
             awaits_sign_of_life: _,
             is_campaign: _,
+            is_job: _,
             outlasts_close: _,
         } = request;
 

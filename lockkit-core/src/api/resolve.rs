@@ -116,6 +116,8 @@ pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)>
         may_go_quiet: settings.may_go_quiet(),
         store_has_queue: capabilities.fair,
         can_withdraw: false,
+        // The status of a job compares the claim token that the store shows, which lags in a chain.
+        may_chain: capabilities.forms_chains && !request.is_job,
         label: if capabilities.fair { claim.label.clone() } else { None },
         is_held_by_connection: capabilities.lease == LeaseKind::Connection,
         stored_owner: if capabilities.stored_reentrancy { claim.owner.clone() } else { None },

@@ -7,7 +7,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use super::contender::Erased;
-use super::{Attempt, Claim, Contender, Deadline, Renewal, Resumption, Watched};
+use super::{Attempt, Claim, Contender, Deadline, Lease, Renewal, Resumption, Watched};
 use crate::types::{Error, Released, Result, Stage, Token};
 
 /// The backend operations for one [`Claim`]: attempt, renew and release.
@@ -141,6 +141,19 @@ pub trait ClaimOps: Send + Sized + 'static {
         let _ = deadline;
         let message = "the backend declares `can_withdraw`, but does not implement `withdraw`";
         ready(Err(Error::configuration(message)))
+    }
+
+    /// Takes the lock without a request, and returns the claim's fencing token and its lease. A backend
+    /// that implements this sets [`Capabilities::forms_chains`](crate::Capabilities::forms_chains).
+    ///
+    /// The engine calls this if the last attempt has reported the claim [behind](crate::Wake::behind)
+    /// another one of this client, and that one has been released. Its release may not have reached the
+    /// store yet. The store must have issued the fencing token and started the lease while the claim was
+    /// waiting, and must keep later claims out while it has either of the two.
+    ///
+    /// With `None`, the default, the claim goes on waiting until an attempt is granted.
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        None
     }
 
     /// Converts to the trait object that the engine calls.

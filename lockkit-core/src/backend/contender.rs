@@ -4,7 +4,7 @@ use std::fmt::{self, Debug};
 use std::pin::Pin;
 use std::time::Duration;
 
-use super::{Attempt, Claim, ClaimOps, Deadline, Renewal, Resumption, Watched};
+use super::{Attempt, Claim, ClaimOps, Deadline, Lease, Renewal, Resumption, Watched};
 use crate::machine::admission::Priority;
 use crate::types::{Released, Result, Stage, Token};
 
@@ -56,6 +56,9 @@ pub trait Contender: sealed::Sealed + Debug + Send + 'static {
 
     /// See [`ClaimOps::withdraw`].
     fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()>;
+
+    /// See [`ClaimOps::follow`].
+    fn follow(&mut self) -> Option<(u64, Lease)>;
 }
 
 mod sealed {
@@ -133,5 +136,9 @@ impl<T: ClaimOps> Contender for Erased<T> {
     fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Release);
         Box::pin(self.0.withdraw(deadline))
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        self.0.follow()
     }
 }

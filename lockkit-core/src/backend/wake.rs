@@ -2,6 +2,8 @@
 
 use tokio::sync::watch;
 
+use super::FenceOffset;
+
 /// A notifier that wakes waiters. A backend keeps one per key or per predecessor in a queue.
 #[derive(Debug)]
 pub struct Bell(watch::Sender<()>);
@@ -45,12 +47,19 @@ pub struct Wake {
     for_one_claim: bool,
     blocks_others: bool,
     is_reliable: bool,
+    predecessor: Option<u64>,
 }
 
 impl Wake {
     /// Creates a receiver that is never notified, for stores that only support polling.
     pub fn never() -> Self {
-        Self { receiver: None, for_one_claim: false, blocks_others: false, is_reliable: false }
+        Self {
+            receiver: None,
+            for_one_claim: false,
+            blocks_others: false,
+            is_reliable: false,
+            predecessor: None,
+        }
     }
 
     /// Marks notifications as addressed to this specific claim, which then retries immediately,
@@ -78,6 +87,23 @@ impl Wake {
     #[must_use]
     pub fn reliable_if(self, is_reliable: bool) -> Self {
         Self { is_reliable, ..self }
+    }
+
+    /// Declares that the store has placed this claim directly behind the one with the fencing token
+    /// `predecessor`, so that no other claim can come between them. See
+    /// [`ClaimOps::follow`](crate::ClaimOps::follow).
+    #[must_use]
+    pub fn behind(self, predecessor: Option<u64>) -> Self {
+        Self { predecessor, ..self }
+    }
+
+    pub(crate) fn with_offset(self, offset: FenceOffset) -> Self {
+        let predecessor = self.predecessor.and_then(|stored| offset.apply(stored).ok());
+        self.behind(predecessor)
+    }
+
+    pub(crate) fn predecessor(&self) -> Option<u64> {
+        self.predecessor
     }
 
     pub(crate) fn is_reliable(&self) -> bool {

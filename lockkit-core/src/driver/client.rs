@@ -47,6 +47,8 @@ pub(crate) struct Client {
     in_outage: AtomicBool,
     /// Until when a login may be using outdated credentials, as [`BootInstant::as_nanos`].
     outdated_credentials_until: AtomicU64,
+    /// How many claims have started as followers.
+    pub(crate) chained_grants: AtomicU64,
     /// When claims last had to be verified, as [`BootInstant::as_nanos`], or zero.
     disrupted_at: AtomicU64,
 }
@@ -74,6 +76,7 @@ impl Client {
             outage: Mutex::default(),
             in_outage: AtomicBool::new(false),
             outdated_credentials_until: AtomicU64::new(0),
+            chained_grants: AtomicU64::new(0),
             disrupted_at: AtomicU64::new(0),
         }
     }

@@ -114,6 +114,9 @@ impl LiveClaim {
         }
 
         let mut queue = queue.lock();
+        if let Some(at) = self.client.disrupted_at() {
+            queue.on_disruption(at);
+        }
         queue.sync(now, member, &mut state.machine, || Arc::downgrade(self));
         queue.take_woken(&mut state.woken);
         drop(queue);

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::LiveClaim;
@@ -23,6 +24,9 @@ pub(super) struct PendingRequest {
 pub(super) enum Response {
     /// With the contender's `stored_tokens`, if it was granted.
     Attempt(Attempt, Vec<Token>),
+    /// With the fencing token and the contender's `stored_tokens`.
+    Followed(u64, Lease, Vec<Token>),
+    NotFollowed,
     Withdrawn,
     Renewal(Renewal),
     Release(Option<Released>),
@@ -35,7 +39,12 @@ impl LiveClaim {
         state: &mut State,
         now: BootInstant,
     ) -> Option<PendingRequest> {
-        let slot = self.admit(state, now)?;
+        let slot = if state.machine.is_about_to_follow() {
+            state.queued = None;
+            None
+        } else {
+            Some(self.admit(state, now)?)
+        };
         let (operation, timeout) = state.machine.take_request(now)?;
         if operation == Operation::Attempt(Stage::Wait)
             && state.machine.expects_grant()
@@ -47,9 +56,13 @@ impl LiveClaim {
         let future = InFlight::new(async move {
             let contender = live.contender.lock().take();
             let mut loan = Loan { live: &live, contender };
-            match loan.contender.as_deref_mut() {
-                Some(contender) => slot.run(pin!(call(&live, contender, operation, timeout))).await,
-                None => Err(Error::unavailable("the claim has already ended")),
+            let Some(contender) = loan.contender.as_deref_mut() else {
+                return Err(Error::unavailable("the claim has already ended"));
+            };
+            let call = pin!(call(&live, contender, operation, timeout));
+            match slot {
+                Some(slot) => slot.run(call).await,
+                None => call.await,
             }
         });
         Some(PendingRequest { operation, timeout, future })
@@ -84,13 +97,17 @@ impl LiveClaim {
             let input = match (result, operation) {
                 (Ok(response), _) => state.unpack(response),
                 (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),
+                (Err(_), Operation::Follow) => Input::Followed(None),
                 (Err(error), Operation::Withdraw) => Input::Withdrawn(Err(error)),
                 (Err(error), Operation::Renew) => Input::Renewed(Err(error)),
                 (Err(error), Operation::Release | Operation::Linger(_)) => {
                     Input::Released(Err(error))
                 }
             };
-            state.handoff_at = None;
+            // The task has not seen the response to an inline request, nor its notification receiver.
+            if state.handoff_at.take().is_some() && state.task_running {
+                self.wake_task.notify_one();
+            }
             state.machine.record_last_copy(self.client.last_copy());
             state.machine.handle(now, input);
             then(state, now)
@@ -101,7 +118,9 @@ impl LiveClaim {
         match result {
             // A backend can return these without contacting the store.
             Ok(
-                Response::Withdrawn
+                Response::Followed(..)
+                | Response::NotFollowed
+                | Response::Withdrawn
                 | Response::Renewal(Renewal::Gone)
                 | Response::Release(None | Some(Released::NotFound)),
             ) => {}
@@ -150,9 +169,15 @@ async fn call(
                 }
                 Attempt::Busy { wake, holder, free_in } => {
                     let holder = holder.map(|holder| live.fence_offset.apply_to(holder));
+                    let wake = wake.with_offset(live.fence_offset);
                     Response::Attempt(Attempt::Busy { wake, holder, free_in }, Vec::new())
                 }
             }
+        }
+        Operation::Follow => {
+            let Some((fence, lease)) = contender.follow() else { return Ok(Response::NotFollowed) };
+            live.client.chained_grants.fetch_add(1, Ordering::Relaxed);
+            Response::Followed(live.fence_offset.apply(fence)?, lease, contender.stored_tokens())
         }
         Operation::Withdraw => contender.withdraw(deadline).await.map(|()| Response::Withdrawn)?,
         Operation::Renew => Response::Renewal(contender.renew(deadline).await?),
@@ -188,17 +213,24 @@ impl State {
     fn unpack(&mut self, response: Response) -> Input {
         match response {
             Response::Attempt(Attempt::Granted { fence, lease }, tokens) => {
-                self.stored_tokens = tokens;
-                let length = lease.length();
-                let grant = Grant { fence, lease: self.unpack_lease(lease), length };
+                let grant = self.unpack_grant(fence, lease, tokens);
                 Input::Attempted(Ok(AttemptOutcome::Granted(grant)))
             }
             Response::Attempt(Attempt::Busy { wake, holder, free_in }, _) => {
-                let blocks_others = wake.blocks_others();
-                let busy = Busy { holder, free_in, blocks_others, notifies: wake.is_reliable() };
+                let busy = Busy {
+                    holder,
+                    free_in,
+                    blocks_others: wake.blocks_others(),
+                    notifies: wake.is_reliable(),
+                    predecessor: wake.predecessor(),
+                };
                 self.notifications = Some(wake);
                 Input::Attempted(Ok(AttemptOutcome::Busy(busy)))
             }
+            Response::Followed(fence, lease, tokens) => {
+                Input::Followed(Some(self.unpack_grant(Some(fence), lease, tokens)))
+            }
+            Response::NotFollowed => Input::Followed(None),
             Response::Withdrawn => Input::Withdrawn(Ok(())),
             Response::Renewal(Renewal::Extended(lease)) => {
                 Input::Renewed(Ok(Some(self.unpack_lease(lease))))
@@ -206,6 +238,12 @@ impl State {
             Response::Renewal(Renewal::Gone) => Input::Renewed(Ok(None)),
             Response::Release(released) => Input::Released(Ok(released)),
         }
+    }
+
+    fn unpack_grant(&mut self, fence: Option<u64>, lease: Lease, tokens: Vec<Token>) -> Grant {
+        self.stored_tokens = tokens;
+        let length = lease.length();
+        Grant { fence, lease: self.unpack_lease(lease), length }
     }
 
     fn unpack_lease(&mut self, lease: Lease) -> LeaseTimes {

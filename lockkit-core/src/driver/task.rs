@@ -9,7 +9,7 @@ use super::admission::Turn;
 use super::claim::State;
 use super::request::PendingRequest;
 use crate::backend::Wake;
-use crate::machine::{Input, Status};
+use crate::machine::{Input, Operation, Status};
 use crate::types::BootInstant;
 
 enum Step {
@@ -39,7 +39,10 @@ pub(super) async fn run(live: Arc<LiveClaim>) {
         live.reenter_if_owner_holds();
         match live.update(|state, now| live.next_step(state, now)) {
             Step::Send(PendingRequest { operation, timeout, future }) => {
-                receiver = Wake::never();
+                // A claim that cannot follow goes on waiting for its notification.
+                if operation != Operation::Follow {
+                    receiver = Wake::never();
+                }
                 live.complete(operation, future.finish(timeout).await, |_, _| ());
             }
             Step::Listen { new_receiver, turn } => {

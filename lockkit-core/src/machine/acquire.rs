@@ -59,6 +59,10 @@ impl Acquiring {
         }
     }
 
+    pub(super) fn is_about_to_follow(&self) -> bool {
+        self.next_attempt.action == Action::Follow
+    }
+
     pub(super) fn priority(&self, history: &AttemptHistory) -> Priority {
         if self.next_attempt.action == Action::Withdraw {
             Priority::Release
@@ -76,6 +80,7 @@ impl Acquiring {
         history.queued_since = None;
         match self.next_attempt.action {
             Action::Attempt => self.attempt(options, history),
+            Action::Follow => Operation::Follow,
             Action::Withdraw => Operation::Withdraw,
         }
     }
@@ -229,7 +234,7 @@ impl Machine {
             Ok(AttemptOutcome::Granted(grant)) => self.on_grant(now, sent, grant),
             Ok(AttemptOutcome::Busy(busy)) => {
                 self.history.refusal_took = now.since(sent);
-                self.on_busy(now, stage, busy);
+                self.on_busy(now, sent, stage, busy);
             }
             Err(error) if stage == Stage::Try => self.on_try_error(now, sent, error),
             Err(Error::Configuration(failure)) if failure.is_other_limit() => {
@@ -244,7 +249,7 @@ impl Machine {
         }
     }
 
-    fn on_grant(&mut self, now: BootInstant, sent: BootInstant, grant: Grant) {
+    pub(super) fn on_grant(&mut self, now: BootInstant, sent: BootInstant, grant: Grant) {
         let Options { stop_margin, ttl, .. } = self.options;
         // Only a grant shows whether the store shortens the TTL.
         if let Err(error) = grant.length.check_stop_margin(stop_margin, ttl) {
@@ -254,7 +259,11 @@ impl Machine {
             let error = Error::unavailable("the grant arrived after its lease had expired");
             return self.on_error(now, sent, error);
         }
-        self.history.granted = (sent, now.since(sent));
+        let took = now.since(sent);
+        self.history.granted = (sent, took);
+        // An attempt that overlapped a release has shared its round trip.
+        self.history.hand_over = if self.history.overlap.is_some() { took / 2 } else { took };
+        self.fence = grant.fence;
         self.offer(grant);
     }
 
@@ -285,7 +294,8 @@ impl Machine {
             && !self.history.is_overdue(now, sent, &self.options)
     }
 
-    fn on_busy(&mut self, now: BootInstant, stage: Stage, busy: Busy) {
+    fn on_busy(&mut self, now: BootInstant, sent: BootInstant, stage: Stage, busy: Busy) {
+        let link = self.link(sent, &busy);
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         let subscribes = stage == Stage::First;
         let was_early =
@@ -294,7 +304,7 @@ impl Machine {
         acquiring.is_repeat = subscribes || was_early;
 
         let holder = busy.holder.clone();
-        let report = Report::Refused { busy: Box::new(busy), subscribes };
+        let report = Report::Refused { busy: Box::new(busy), subscribes, link };
         if was_early {
             self.report = Some(report);
             if !self.options.is_try() {
@@ -310,7 +320,7 @@ impl Machine {
     fn on_other_limit(&mut self, now: BootInstant, failure: Failure) {
         self.history.record_busy(None);
         self.history.other_limit = Some(failure);
-        self.retry(now, Report::Refused { busy: Box::default(), subscribes: false });
+        self.retry(now, Report::Refused { busy: Box::default(), subscribes: false, link: None });
     }
 
     /// Repeats the attempt with the same claim token, unless the caller has limited the attempts.

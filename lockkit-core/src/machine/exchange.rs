@@ -19,6 +19,7 @@ pub(super) struct Profile {
     op_timeout: Duration,
     stop_margin: Duration,
     label: Option<Arc<str>>,
+    can_follow: bool,
 }
 
 impl Profile {
@@ -28,7 +29,9 @@ impl Profile {
             return None;
         }
         let Options { mode, ttl, op_timeout, stop_margin, .. } = *options;
-        Some(Box::new(Self { mode, ttl, op_timeout, stop_margin, label: options.label.clone() }))
+        let label = options.label.clone();
+        let can_follow = options.can_follow();
+        Some(Box::new(Self { mode, ttl, op_timeout, stop_margin, label, can_follow }))
     }
 }
 

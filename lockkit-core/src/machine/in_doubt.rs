@@ -9,6 +9,8 @@ pub(super) struct InDoubtRequests {
     last_failure: Option<BootInstant>,
     /// Whether the store acknowledged a grant.
     pub(super) granted: bool,
+    /// Whether it acknowledged a place in its queue, which a release finds too.
+    placed: bool,
 }
 
 impl InDoubtRequests {
@@ -20,8 +22,9 @@ impl InDoubtRequests {
     pub(super) fn record_attempt(&mut self, now: BootInstant, result: &Result<AttemptOutcome>) {
         match result {
             Ok(AttemptOutcome::Granted(_)) => self.granted = true,
+            Ok(AttemptOutcome::Busy(busy)) => self.placed |= busy.predecessor.is_some(),
             Err(error) if error.is_retryable() => self.record_failure(now),
-            _ => {}
+            Err(_) => {}
         }
     }
 
@@ -30,7 +33,7 @@ impl InDoubtRequests {
     /// If the release `found` a claim that no response had reported, one of the requests created it
     /// and is therefore no longer pending.
     pub(super) fn unresolved_since(&self, found: bool) -> Option<BootInstant> {
-        let resolved = u32::from(found && !self.granted);
+        let resolved = u32::from(found && !self.granted && !self.placed);
         if self.count > resolved { self.last_failure } else { None }
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct Options {
     pub(crate) store_has_queue: bool,
     /// Whether the claim can leave the store's queue, and join it again later.
     pub(crate) can_withdraw: bool,
+    /// Whether the backend forms [chains](super::queue), and the caller's recipe allows them.
+    pub(crate) may_chain: bool,
     /// The claim's label, if the store orders its waiters.
     pub(crate) label: Option<Arc<str>>,
     /// Whether a connection holds the lock, and waits for it.
@@ -65,6 +67,12 @@ impl Options {
     pub(super) fn is_interchangeable(&self) -> bool {
         let is_special = self.is_reentrant || self.is_campaign || self.resumes;
         !is_special && !self.is_try() && self.attempts.is_none()
+    }
+
+    /// Whether the claim can be part of a chain, as a follower or as a predecessor.
+    pub(super) fn can_follow(&self) -> bool {
+        let is_plain = self.mode == Mode::Exclusive && self.min_hold.is_zero();
+        self.may_chain && is_plain && self.is_interchangeable()
     }
 
     pub(super) fn has_zero_timeout(&self) -> bool {
@@ -167,6 +175,8 @@ pub(crate) enum Input {
     /// Time has passed. May be reported at any moment.
     Timeout,
     Attempted(Result<AttemptOutcome>),
+    /// `None`: the claim must wait for the store.
+    Followed(Option<Grant>),
     Withdrawn(Result<()>),
     /// `None`: the store no longer has the claim.
     Renewed(Result<Option<LeaseTimes>>),
@@ -178,6 +188,8 @@ pub(crate) enum Input {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Attempt(Stage),
+    /// Needs no request, and therefore no admission.
+    Follow,
     Withdraw,
     Renew,
     Release,
@@ -214,6 +226,8 @@ pub(crate) struct Busy {
     pub(crate) blocks_others: bool,
     /// Whether the waiter can rely on a notification when the holder releases.
     pub(crate) notifies: bool,
+    /// The fencing token of the claim that the store has placed directly before this one.
+    pub(crate) predecessor: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -19,6 +19,7 @@
 mod acquire;
 pub(crate) mod admission;
 mod exchange;
+mod follow;
 mod history;
 mod hold;
 mod in_doubt;
@@ -61,6 +62,8 @@ pub(crate) struct Machine {
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
     history: AttemptHistory,
+    /// The fencing token of the grant.
+    fence: Option<u64>,
     uncollected: Option<Uncollected>,
     in_doubt: InDoubtRequests,
     /// Why `release` returns an error.
@@ -94,6 +97,7 @@ impl Machine {
             in_flight: None,
             acquire_deadline: NEVER,
             history: AttemptHistory::new(NEVER),
+            fence: None,
             uncollected: None,
             in_doubt: InDoubtRequests::default(),
             failure: None,
@@ -139,6 +143,7 @@ impl Machine {
                 self.stop_lingering_if_due(now);
             }
             Input::Attempted(result) => self.on_attempt_result(now, result),
+            Input::Followed(grant) => self.on_follow_result(now, grant),
             Input::Withdrawn(result) => self.on_withdrawal_result(now, result),
             Input::Renewed(result) => self.on_renewal_result(now, result),
             Input::Released(result) => self.on_release_result(now, result),

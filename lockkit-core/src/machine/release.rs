@@ -44,6 +44,11 @@ pub(super) enum Failure {
 }
 
 impl Releasing {
+    /// Whether a guard has asked for the release, rather than a loss or a failed acquire.
+    pub(super) fn follows_hold(&self) -> bool {
+        self.held.is_some()
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.last_error.is_some()
     }
@@ -133,9 +138,7 @@ impl Machine {
     fn usage(&self, held: Duration) -> Usage {
         let (attempted_at, round_trip) = self.history.granted;
         let limit = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
-        // An attempt that overlapped a release has shared its round trip.
-        let hand_over = if self.history.overlap.is_some() { round_trip / 2 } else { round_trip };
-        Usage { attempted_at, round_trip, held, hand_over, limit }
+        Usage { attempted_at, round_trip, held, hand_over: self.history.hand_over, limit }
     }
 
     pub(super) fn role_during(&self, releasing: &Releasing) -> Role {

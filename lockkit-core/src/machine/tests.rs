@@ -48,6 +48,7 @@ fn started(timeout: Duration, poll: Duration) -> Claim {
         poll: (poll, poll),
         store_has_queue: false,
         can_withdraw: false,
+        may_chain: false,
         label: None,
         may_go_quiet: poll == super::timing::DEFAULT_POLL_MAX,
         is_held_by_connection: false,

@@ -1,5 +1,7 @@
 //! Utilities for testing backends and code that uses locks.
 
+use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 
 use crate::api::Core;
@@ -18,6 +20,11 @@ impl Core {
     /// Returns how many acquires and releases a batch has confirmed.
     pub fn batched_requests(&self) -> u64 {
         self.0.batched.get()
+    }
+
+    /// Returns how many claims have started as [followers](crate::ClaimOps::follow).
+    pub fn chained_grants(&self) -> u64 {
+        self.client().chained_grants.load(Ordering::Relaxed)
     }
 
     /// Returns the number of claims that are being cleaned up in the background.

@@ -53,6 +53,8 @@ pub struct Capabilities {
     pub has_one_fence_counter: bool,
     /// Whether concurrent exclusive acquires and releases share requests.
     pub forms_batches: bool,
+    /// Whether a claim can [follow](crate::ClaimOps::follow) another of its client without a request.
+    pub forms_chains: bool,
     /// The SQL strategy, if it has fewer features than `table`.
     pub limited_strategy: Option<&'static str>,
 }
@@ -84,6 +86,7 @@ impl Capabilities {
             distributed: false,
             has_one_fence_counter: false,
             forms_batches: false,
+            forms_chains: false,
             limited_strategy: None,
         }
     }

@@ -85,6 +85,7 @@ pub struct Request {
     pub(crate) stops_early: bool,
     pub(crate) awaits_sign_of_life: bool,
     pub(crate) is_campaign: bool,
+    pub(crate) is_job: bool,
     /// Whether the request belongs to a call that began before its client was closed.
     pub(crate) outlasts_close: bool,
 }
@@ -138,6 +139,7 @@ impl Request {
             stops_early: false,
             awaits_sign_of_life: false,
             is_campaign: false,
+            is_job: false,
             outlasts_close: false,
         }
     }

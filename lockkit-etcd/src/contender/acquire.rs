@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_client::{KeyValue, ResponseHeader, TxnOpResponse};
 use lockkit_core::{
-    Attempt, BootInstant, Deadline, Error, Holder, Mode, Result, Stage, Wake, Watched,
+    Attempt, BootInstant, Deadline, Error, Holder, Lease, Mode, Result, Stage, Wake, Watched,
 };
 use tokio::time::Instant;
 
@@ -197,9 +197,7 @@ impl EtcdContender {
         };
         match view.position {
             Position::Unblocked => {
-                if let Some(watch) = self.watch.take() {
-                    self.shared.notifier.recycle(watch);
-                }
+                self.stop_watching();
                 // The grant is valid even with less than a full TTL left, so wait only briefly for
                 // a keep-alive, which may be stalled.
                 lease.wait_until_fresh(deadline.at_most(deadline.remaining() / 4)).await;
@@ -214,10 +212,30 @@ impl EtcdContender {
                 lease.keep_alive_until(
                     BootInstant::now() + lease.ttl() + self.shared.max_poll_gap(),
                 );
-                let wake = self.wake_for(target, view.revision, subscription);
+                let predecessor = view.predecessor.and_then(|created| u64::try_from(created).ok());
+                let wake = self.wake_for(target, view.revision, subscription).behind(predecessor);
                 Ok(Some(busy(wake, self.holder(view.oldest.as_ref()))))
             }
             Position::Unknown => Ok(None),
+        }
+    }
+
+    /// Takes the lock from the key directly before this claim's, if the lease needs no keep-alive first.
+    pub(super) fn follow_predecessor(&mut self) -> Option<(u64, Lease)> {
+        self.shared.deployment.admit().ok()?;
+        let stored = self.stored?;
+        let lease = self.lease(stored.lease)?;
+        if lease.has_ended() || lease.is_retired() || !lease.is_fresh(BootInstant::now()) {
+            return None;
+        }
+        let followed = (u64::try_from(stored.created).ok()?, lease.validity());
+        self.stop_watching();
+        Some(followed)
+    }
+
+    fn stop_watching(&mut self) {
+        if let Some(watch) = self.watch.take() {
+            self.shared.notifier.recycle(watch);
         }
     }
 

@@ -39,7 +39,15 @@ impl EtcdContender {
                 }
                 let own = Some(StoredKey { created: revision, lease: lease.id() });
                 let position = Position::Unblocked;
-                Ok(Some(QueueView { revision, term, last_move: None, own, position, oldest: None }))
+                Ok(Some(QueueView {
+                    revision,
+                    term,
+                    last_move: None,
+                    own,
+                    position,
+                    predecessor: None,
+                    oldest: None,
+                }))
             }
             Batched::Unsettled => {
                 self.drop_lease_ref(lease.id());

@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 
 use etcd_client::{Txn, TxnResponse};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Mode, Released, Renewal, Result,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Watched,
 };
 use tokio::time::Instant;
@@ -333,6 +333,10 @@ impl ClaimOps for EtcdContender {
         // A delayed delete names the old key. Its suffix is not reused if there can be one.
         *self = Self::new(Arc::clone(&self.shared), self.claim.clone(), self.txns.keys.clone());
         Ok(())
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        self.follow_predecessor()
     }
 
     async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {

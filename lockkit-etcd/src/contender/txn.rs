@@ -53,6 +53,9 @@ pub(crate) struct QueueView {
     /// The claim's own key, if it exists.
     pub(crate) own: Option<StoredKey>,
     pub(crate) position: Position,
+    /// The create revision of the newest older key that was read. For an exclusive claim, that is the key
+    /// directly before its own.
+    pub(crate) predecessor: Option<i64>,
     /// The oldest key in the queue, if there is one and it was read.
     pub(crate) oldest: Option<KeyValue>,
 }
@@ -71,6 +74,7 @@ impl QueueView {
                 .max(),
             own: None,
             position: Position::Unknown,
+            predecessor: None,
             oldest: None,
         })
     }
@@ -306,7 +310,8 @@ impl ClaimTxns {
             // `create_if_free` reads no predecessors: its success implies that none blocks.
             _ => (None, Position::Unblocked),
         };
-        Ok(QueueView { own: Some(own), position, oldest, ..view })
+        let predecessor = newest_before(&results, own.created);
+        Ok(QueueView { own: Some(own), position, predecessor, oldest, ..view })
     }
 
     /// Parses the response to [`read_queue`](Self::read_queue).
@@ -357,7 +362,8 @@ impl ClaimTxns {
         let own = own.map(|kv| StoredKey { created: kv.create_revision(), lease: kv.lease() });
         let position =
             created.map_or(Position::Unknown, |created| self.parse_position(rest, created));
-        Ok(QueueView { own, position, oldest, ..QueueView::new(response, results)? })
+        let predecessor = created.and_then(|created| newest_before(rest, created));
+        Ok(QueueView { own, position, predecessor, oldest, ..QueueView::new(response, results)? })
     }
 
     fn parse_position(&self, results: &[TxnOpResponse], created: i64) -> Position {
@@ -389,6 +395,10 @@ fn position_after(
         Some((_, newest)) => Position::Blocked(WatchTarget::Key(newest)),
         None => Position::Unblocked,
     }
+}
+
+fn newest_before(results: &[TxnOpResponse], created: i64) -> Option<i64> {
+    read_keys(results).map(KeyValue::create_revision).filter(|other| *other < created).max()
 }
 
 fn permit_read_limit(limit: NonZeroU32) -> i64 {

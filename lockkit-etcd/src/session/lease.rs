@@ -340,7 +340,7 @@ impl ServerLease {
         self.changed.notify_one();
     }
 
-    fn is_fresh(&self, now: BootInstant) -> bool {
+    pub(crate) fn is_fresh(&self, now: BootInstant) -> bool {
         now < self.state().sent + self.refresh_interval()
     }
 

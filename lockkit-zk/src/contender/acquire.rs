@@ -224,6 +224,7 @@ impl ZkContender {
             self.node = None;
             return Ok(None);
         };
+        node.confirmed = node.confirmed.max(sent);
         let other = head.parsed.mode;
         if other.is_compatible(self.claim.mode) {
             self.incompatible_head = None;

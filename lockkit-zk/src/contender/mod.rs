@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::{
-    Attempt, BootInstant, Claim, ClaimOps, Deadline, Holder, Released, Renewal, Result, Stage,
-    Wake, Watched,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Holder, Lease, Released, Renewal, Result,
+    Stage, Wake, Watched,
 };
 use zookeeper_client::Stat;
 
@@ -72,6 +72,8 @@ struct Node {
     czxid: i64,
     /// The id of the session that created it, according to the server.
     owner: i64,
+    /// The send time of the latest quorum write after which a listing has shown the node.
+    confirmed: Option<BootInstant>,
     /// The node's sequence number, if it was the only node in the queue when the lock was granted.
     uncontended_sequence: Option<i32>,
 }
@@ -80,7 +82,14 @@ impl Node {
     fn new(session: &Arc<Session>, name: String, stat: &Stat) -> Self {
         let czxid = stat.czxid;
         let owner = stat.ephemeral_owner;
-        Self { session: Arc::clone(session), name, czxid, owner, uncontended_sequence: None }
+        Self {
+            session: Arc::clone(session),
+            name,
+            czxid,
+            owner,
+            confirmed: None,
+            uncontended_sequence: None,
+        }
     }
 }
 
@@ -162,6 +171,10 @@ impl ClaimOps for ZkContender {
     /// A delayed delete names the old node, and the next one has another sequence number.
     async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
         self.release(deadline).await.map(drop)
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        self.follow_predecessor()
     }
 
     async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {

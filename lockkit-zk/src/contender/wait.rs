@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use lockkit_core::{Attempt, Mode, Watched};
+use lockkit_core::{Attempt, BootInstant, Lease, Mode, Watched};
 use zookeeper_client::Error as ZkError;
 
-use super::{ZkContender, busy};
+use super::{ZkContender, busy, grant_write_age};
 use crate::error::{RequestResult, classify};
 use crate::format::decode_holder;
 use crate::format::queue::{self, Predecessor};
@@ -19,6 +19,21 @@ impl ZkContender {
         self.watch = None;
         self.predecessor = None;
         self.waited = false;
+    }
+
+    /// Takes the lock from the node directly before this claim's. The lease starts at the quorum write that
+    /// preceded the last listing, which is usually the creation of the node.
+    pub(super) fn follow_predecessor(&mut self) -> Option<(u64, Lease)> {
+        let session = self.session()?;
+        let node = self.node.as_ref()?;
+        let sent = node.confirmed?;
+        if BootInstant::now().since(sent) >= grant_write_age(&session) {
+            return None;
+        }
+        let fence = u64::try_from(node.czxid).ok()?;
+        self.lease_start = Some(sent);
+        self.finish_waiting();
+        Some((fence, session.lease(sent)))
     }
 
     /// Watches `predecessor` and reads the holder from the node at `head`. Returns `None` if the
@@ -65,6 +80,7 @@ impl ZkContender {
             &session.driver,
             watcher.zip(quota),
             path,
+            u64::try_from(stat.czxid).ok(),
             holder.clone().map(|holder| (head, holder)),
         );
         self.watch = Some(watch);

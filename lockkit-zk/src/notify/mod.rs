@@ -23,6 +23,8 @@ pub(crate) struct PredecessorWatch {
     pub(crate) node: Option<String>,
     /// The path and description of the holder when the watch was set.
     pub(crate) holder: Option<(String, Holder)>,
+    /// The predecessor's fencing token.
+    fence: Option<u64>,
     _permit: Option<WatchPermit>,
 }
 
@@ -41,6 +43,7 @@ impl PredecessorWatch {
         driver: &DriverTask,
         watcher: Option<(OneshotWatcher, WatchPermit)>,
         path: String,
+        fence: Option<u64>,
         holder: Option<(String, Holder)>,
     ) -> (Self, Wake) {
         let (watcher, permit) = watcher.unzip();
@@ -48,7 +51,7 @@ impl PredecessorWatch {
         // the watch, and the server then reports any missed change.
         let changed = watcher.map(|watcher| driver.fired(watcher).map(|()| None));
         let (event, task, wake) = forward(changed);
-        (Self { event, task, node: Some(path), holder, _permit: permit }, wake)
+        (Self { event, task, node: Some(path), holder, fence, _permit: permit }, wake.behind(fence))
     }
 
     /// Fires when `feed` has a listing that satisfies `condition`, or ends.
@@ -58,11 +61,11 @@ impl PredecessorWatch {
     ) -> (Self, Wake) {
         let found = feed.map(|feed| async move { feed.find(condition).await });
         let (event, task, wake) = forward(found);
-        (Self { event, task, node: None, holder: None, _permit: None }, wake)
+        (Self { event, task, node: None, holder: None, fence: None, _permit: None }, wake)
     }
 
     pub(crate) fn subscribe(&self) -> Wake {
-        self.event.notifier.listen().reliable_if(self.is_set())
+        self.event.notifier.listen().reliable_if(self.is_set()).behind(self.fence)
     }
 
     /// Whether a watch was set on the server.

@@ -198,7 +198,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     /// Acquires the key, or returns why that is no longer needed.
     async fn acquire(&mut self) -> Result<Acquisition> {
         let scheduler = self.lock.core().scheduler();
-        let mut request = self.request.clone();
+        let mut request = Request { is_job: true, ..self.request.clone() };
         let mut backoff = Backoff::exponential(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
         let mut unexplained: Option<(BootInstant, u32)> = None;
         let mut watch = None;

@@ -1,13 +1,14 @@
 //! Decides which of a client's callers may try to acquire a key, and when.
 //!
-//! A waiter sends attempts while it has a *turn*. The queue never decides who holds the key, so it
-//! cannot break mutual exclusion. Like the claim's state machine, it is pure.
+//! A waiter sends attempts while it has a *turn*. Only [`chain`] decides who holds the key, so the
+//! other modules cannot break mutual exclusion. Like the claim's state machine, the queue is pure.
 //!
 //! | Module | Rule |
 //! | --- | --- |
 //! | [`waiters`] | Turns go to the oldest waiters that can use one, and to as many as can hold the key together |
 //! | [`waiters::places`] | A backlogged client keeps few places in a FIFO store's queue, and its waiters share them |
 //! | [`pace`] | Such a client rests between its runs of places, while that queue is longer than its callers' timeout |
+//! | [`chain`] | A claim that is stored directly behind another of its client starts when that one is released |
 //! | [`health`] | While the attempts fail, the waiters behind them get that error instead of a busy key |
 //! | [`overload`] | How much time a waiter needs to use a turn, and when a key is oversubscribed |
 //! | [`own`] | An attempt follows right behind the client's own release, which is no evidence of a busy key |
@@ -17,6 +18,7 @@
 //! The driver calls [`KeyQueue::sync`] after each change of a claim, and before it takes a request.
 //! It then wakes the claims in [`KeyQueue::take_woken`], which do the same.
 
+mod chain;
 mod health;
 mod overload;
 mod own;
@@ -30,6 +32,8 @@ mod waiters;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::chain::Chain;
+pub(super) use self::chain::Link;
 use self::overload::Departure;
 use self::own::OwnClaims;
 pub(crate) use self::poll::quiet_interval;
@@ -41,6 +45,9 @@ use self::waiter::Waiter;
 use self::waiters::{Context, Waiters};
 use super::{Input, Machine, Options, Status};
 use crate::types::{BootInstant, Error};
+
+/// A hand-over between two tasks takes about this long, even if they do no work.
+const MIN_HOLD_TIME: Duration = Duration::from_micros(50);
 
 /// Orders the claims of a key by the arrival of their callers. If two callers exchange their claims, each
 /// keeps its id.
@@ -58,9 +65,10 @@ pub(crate) struct KeyQueue<T> {
     /// Exists only while there are waiters, or a backlog outlasts them.
     waiters: Option<Box<Waiters<T>>>,
     slice: TimeSlice,
+    chain: Chain,
     /// The duration of the latest attempt.
     round_trip: Duration,
-    /// For how long the client's callers have recently held the key.
+    /// For how long the client's callers have recently held the key, or zero if none has.
     hold_time: Duration,
     woken: Vec<T>,
 }
@@ -91,6 +99,7 @@ impl<T> Default for KeyQueue<T> {
             own: OwnClaims::default(),
             waiters: None,
             slice: TimeSlice::default(),
+            chain: Chain::default(),
             round_trip: Duration::ZERO,
             hold_time: Duration::ZERO,
             woken: Vec::new(),
@@ -113,6 +122,7 @@ impl<T: Clone> KeyQueue<T> {
             |waiters: &Waiters<T>| options.stored_owner.is_some() && waiters.allows_reentry(now);
         let is_contended = self.waiters.as_deref().is_some_and(|waiters| !may_overtake(waiters))
             || self.own.is_releasing_for(options.mode)
+            || (options.can_follow() && self.own.has_whole_key())
             || self.slice.pause_end() > now;
         self.claims_started += 1;
         Member {
@@ -181,6 +191,9 @@ impl<T: Clone> KeyQueue<T> {
             self.sync_waiter(now, member.id, machine, report, &handle)
         };
         let Some(next_attempt) = next_attempt else { return };
+        if next_attempt.action != Action::Attempt {
+            return machine.handle(now, Input::NextAttempt(next_attempt));
+        }
 
         let mut next_attempt = self.own.after_releases(member.id, next_attempt, machine, handle);
         // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
@@ -217,15 +230,17 @@ impl<T: Clone> KeyQueue<T> {
 
         let options = &machine.options;
         match report {
-            Some(Report::Refused { busy, subscribes }) => {
+            Some(Report::Refused { busy, subscribes, link }) => {
                 // The first refusal precedes the waiters, so `sync` has not recorded it.
                 waiters.health.on_response(now);
                 waiters.on_refusal(&mut cx, id, options, &busy, subscribes);
+                waiters.set_link(id, link);
             }
             Some(Report::Failed { retry_at, error }) => {
                 waiters.health.on_failure(error);
                 waiters.on_failure(id, retry_at);
             }
+            Some(Report::NotFollowed) => waiters.set_link(id, None),
             Some(Report::Withdrawn) => {
                 waiters.health.on_response(now);
                 waiters.on_withdrawn(now, id);
@@ -256,10 +271,13 @@ impl<T: Clone> KeyQueue<T> {
         let previous = std::mem::replace(&mut member.role, role);
         member.is_scheduled = false;
         if let Some(Report::Used(usage)) = report {
-            self.hold_time = (self.hold_time * 3 + usage.held) / 4;
+            self.record_hold_time(usage.held);
             if machine.options().uses_time_slice() {
                 self.slice.record(now, usage, self.own.count());
             }
+        }
+        if machine.has_lost() {
+            self.chain.end(now);
         }
         if role == previous {
             return;
@@ -268,6 +286,12 @@ impl<T: Clone> KeyQueue<T> {
         let options = machine.options();
         self.own.update(now, member.id, previous, role, options, handle);
         self.own.wake_delayed(&mut self.woken);
+        let released = if previous == Role::Holding { machine.clean_release() } else { None };
+        if let Some(fence) = released {
+            self.chain.on_clean_release(fence);
+        } else if role == Role::Holding {
+            self.chain.on_grant();
+        }
 
         let Some((waiters, mut cx)) = self.waiters(now) else { return };
         let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
@@ -275,6 +299,9 @@ impl<T: Clone> KeyQueue<T> {
         if let Some(Report::GaveUp { was_dropped }) = report {
             let age = machine.history.elapsed(now);
             waiters.on_giving_up(&cx, Departure { age, was_dropped, is_wasted });
+        }
+        if let Some(fence) = released {
+            waiters.wake_follower(&mut cx, fence);
         }
         match (previous, role) {
             (_, Role::Holding) => waiters.on_grant(now, options.mode),
@@ -288,6 +315,17 @@ impl<T: Clone> KeyQueue<T> {
             waiters.health.on_idle();
         }
         self.waiters.take_if(|waiters| waiters.is_obsolete(now));
+    }
+
+    /// One slow holder must not keep the estimate high for long.
+    fn record_hold_time(&mut self, held: Duration) {
+        let average = if self.hold_time.is_zero() { held } else { (self.hold_time * 3 + held) / 4 };
+        self.hold_time = average.min(held * 2).max(MIN_HOLD_TIME);
+    }
+
+    /// Records that the store may have lost the client's claims `at` that time.
+    pub(crate) fn on_disruption(&mut self, at: BootInstant) {
+        self.chain.end(at);
     }
 
     /// The waiter that should have this claim instead of its caller, if it has just been granted.
@@ -305,8 +343,9 @@ impl<T: Clone> KeyQueue<T> {
     }
 
     /// The waiter that should take over this claim, because its caller is giving up.
-    pub(crate) fn heir(&self, now: BootInstant, member: &Member) -> Option<T> {
-        self.waiters.as_ref()?.heir(now, member.id).cloned()
+    pub(crate) fn heir(&mut self, now: BootInstant, member: &Member) -> Option<T> {
+        let (waiters, cx) = self.waiters(now)?;
+        waiters.heir(&cx, member.id).cloned()
     }
 
     /// Swaps the callers of a claim and of its [`recipient`](Self::recipient) or [`heir`](Self::heir).
@@ -334,11 +373,12 @@ impl<T: Clone> KeyQueue<T> {
     }
 
     fn waiters(&mut self, now: BootInstant) -> Option<(&mut Waiters<T>, Context<'_, T>)> {
-        let Self { waiters, own, slice, woken, .. } = self;
+        let Self { waiters, own, slice, chain, woken, .. } = self;
         let cx = Context {
             now,
             own,
             slice,
+            chain,
             round_trip: self.round_trip,
             hold_time: self.hold_time,
             woken,

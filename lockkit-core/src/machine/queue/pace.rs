@@ -2,15 +2,16 @@
 //!
 //! If one run of every backlogged client takes longer than that, a rarely used client is never served.
 //! No client knows the number of the others, but each sees how long its own places wait. While its callers
-//! give up, a client therefore *rests* between two runs, for as long as it takes to bring that wait down to
-//! a target. The key stays in use, because the queue is never meant to be empty.
+//! give up, a client therefore brings that wait down to a target: it shortens its runs, and when those have
+//! one place, it *rests* between them. The key stays in use, because the queue is never meant to be empty.
 //!
 //! The other clients may stop during a rest. The client therefore *checks* the key before each caller's
 //! timeout ends: it takes one place, and withdraws it if it has to wait.
 
 use std::time::Duration;
 
-use crate::machine::timing::DEFAULT_POLL_MAX;
+use super::chain::MAX_CHAIN;
+use crate::machine::timing::{DEFAULT_POLL_MAX, TICK};
 use crate::types::BootInstant;
 
 /// The target for the wait of a place, as a share of the time for which callers wait.
@@ -33,12 +34,14 @@ pub(super) struct Demand {
 
 impl Demand {
     fn target(self) -> Duration {
-        self.patience.mul_f64(TARGET_SHARE).max(self.grant_time * MIN_TARGET_GRANTS)
+        self.patience.mul_f64(TARGET_SHARE).max(self.grant_time * MIN_TARGET_GRANTS).max(TICK)
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Pace {
+    /// The longest run of a chain. It changes by up to one with each grant, so a run can double it.
+    run: f64,
     rest: Duration,
     last_wait: Duration,
     rest_end: BootInstant,
@@ -47,7 +50,27 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(now: BootInstant) -> Self {
-        Self { rest: Duration::ZERO, last_wait: Duration::ZERO, rest_end: now, check_at: now }
+        Self {
+            run: 1.0,
+            rest: Duration::ZERO,
+            last_wait: Duration::ZERO,
+            rest_end: now,
+            check_at: now,
+        }
+    }
+
+    pub(super) fn longest_run(&self) -> usize {
+        (1..=MAX_CHAIN).take_while(|places| *places as f64 <= self.run).count()
+    }
+
+    fn change_run(&mut self, by: f64) {
+        self.run = (self.run + by).clamp(1.0, MAX_CHAIN as f64);
+    }
+
+    /// Records a grant of a key that is not oversubscribed, or that a check has found free.
+    pub(super) fn on_spare_capacity(&mut self, now: BootInstant) {
+        *self = Self { run: self.run, ..Self::new(now) };
+        self.change_run(1.0);
     }
 
     pub(super) fn is_resting(&self, now: BootInstant) -> bool {
@@ -71,11 +94,18 @@ impl Pace {
         width: usize,
         demand: Demand,
     ) {
-        // One long wait is more likely to come from a slow holder or store.
-        let wait = wait.min(std::mem::replace(&mut self.last_wait, wait));
         let target = demand.target();
+        // One long wait is more likely to come from a slow holder or store.
+        let wait = wait.min(std::mem::replace(&mut self.last_wait, wait)).min(target * 2);
+        if self.rest.is_zero() {
+            self.change_run(1.0 - wait.div_duration_f64(target));
+        }
+        if self.run > 1.0 {
+            return;
+        }
+
         // Half of the difference, because all clients correct it at the same time.
-        let excess = (wait.min(target * 2).as_secs_f64() - target.as_secs_f64()) / 2.0;
+        let excess = (wait.as_secs_f64() - target.as_secs_f64()) / 2.0;
         let rest = self.rest.as_secs_f64() + excess / width as f64;
         self.rest = Duration::from_secs_f64(rest.max(0.0)).min(demand.patience * MAX_REST);
         self.rest_end = now + self.rest;

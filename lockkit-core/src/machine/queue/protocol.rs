@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Usage;
+use super::{Link, Usage};
 use crate::machine::{Busy, NEVER};
 use crate::types::{BootInstant, Error, Holder, Mode, Token};
 
@@ -33,9 +33,11 @@ pub(crate) enum Progress {
 #[derive(Debug)]
 pub(crate) enum Report {
     /// The key was busy. If the claim `subscribes`, only its next attempt requests notifications.
-    Refused { busy: Box<Busy>, subscribes: bool },
+    Refused { busy: Box<Busy>, subscribes: bool, link: Option<Link> },
     /// The request failed, or was not sent.
     Failed { retry_at: BootInstant, error: Arc<Error> },
+    /// The backend has not let the claim start as a follower.
+    NotFollowed,
     /// The claim has left the store's queue.
     Withdrawn,
     /// The caller has stopped waiting.
@@ -64,6 +66,8 @@ pub(crate) struct NextAttempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     Attempt,
+    /// It starts without a request, because its [predecessor](super::chain) has been released.
+    Follow,
     /// It leaves the store's queue, and its caller goes on waiting in the client.
     Withdraw,
 }

@@ -1,5 +1,6 @@
 //! One waiter of a key, and the time of its next attempt.
 
+use super::Link;
 use super::poll::PollSchedule;
 use crate::machine::exchange::Profile;
 use crate::machine::{Machine, NEVER};
@@ -15,6 +16,9 @@ pub(super) struct Waiter<T> {
     pub(super) profile: Option<Box<Profile>>,
     /// On a FIFO store, its position among the places that the client has taken. Otherwise zero.
     pub(super) place: u64,
+    pub(super) can_follow: bool,
+    /// From its latest attempt, unless it has sent or is about to send another request.
+    pub(super) link: Option<Link>,
     pub(super) can_withdraw: bool,
     /// Set until it has left the store's queue: when the request for that is due.
     pub(super) withdraw_at: Option<BootInstant>,
@@ -62,6 +66,8 @@ impl<T> Waiter<T> {
             deadline,
             profile: Profile::of(&machine.options),
             place: 0,
+            can_follow: machine.options.can_follow(),
+            link: None,
             // The next check for a re-entry would join the queue again.
             can_withdraw: machine.options.can_withdraw && machine.options.stored_owner.is_none(),
             withdraw_at: None,

@@ -18,6 +18,8 @@ pub(super) struct Observed {
     /// apply after that.
     pub(super) evicted_at: Option<BootInstant>,
     pub(super) released: bool,
+    /// Until when a stop margin or a ticket keeps the released claim in the store.
+    pub(super) keep_until: Option<BootInstant>,
     pub(super) faults: u32,
     /// The time that those faults have cost, including the delays before the retries.
     fault_time: Duration,
@@ -65,8 +67,13 @@ pub(super) fn check_exclusion(clients: &[Client], now: BootInstant) {
 
 impl Client {
     /// What `Guard::is_held` would return, even in a paused process.
-    fn holds(&self, now: BootInstant) -> bool {
+    pub(super) fn holds(&self, now: BootInstant) -> bool {
         self.machine.deadline().is_some_and(|deadline| now < deadline)
+    }
+
+    /// Whether a guard has released the claim, and nothing keeps it any longer.
+    pub(super) fn has_ended(&self, now: BootInstant) -> bool {
+        self.observed.released && !self.observed.lost && now >= self.kept_until()
     }
 
     /// Whether the process runs without delays and has had at most `faults` network faults.
@@ -98,13 +105,17 @@ impl Client {
     fn must_acquire(&self) -> bool {
         let Script { options, round_trip, .. } = &self.script;
         let Wait::Within(timeout) = options.wait else { return false };
-        self.is_healthy(0) && !self.observed.met_rival && timeout > *round_trip
+        self.is_healthy(0)
+            && !options.may_chain
+            && !self.observed.met_rival
+            && timeout > *round_trip
     }
 
     /// The end of `min_hold`, if it applies.
     fn kept_until(&self) -> BootInstant {
         let acquired_at = if self.observed.lost { None } else { self.observed.acquired_at };
-        acquired_at.map_or(START, |at| at + self.script.options.min_hold)
+        let Some(at) = acquired_at else { return START };
+        self.observed.keep_until.unwrap_or(at + self.script.options.min_hold)
     }
 
     pub(super) fn check_state(&self, world: &World<'_>) {
@@ -132,8 +143,13 @@ impl Client {
             let due = observed.last_request_at.unwrap() + TTL / 3;
             assert!(now <= due, "guarantee 4: no renewal within a third of the TTL");
             let round_trip = self.script.round_trip;
-            let noticed_by = observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + round_trip);
-            assert!(now <= noticed_by, "guarantee 4: a forced release was not detected");
+            // A wipe may precede the grant.
+            let removed_at = observed.evicted_at.map(|at| at.max(observed.acquired_at.unwrap()));
+            let noticed_by = removed_at.map_or(NEVER, |at| at + TTL / 3 + round_trip);
+            assert!(
+                now <= noticed_by || expiry.is_some(),
+                "guarantee 4: a forced release was not detected"
+            );
         }
         if !self.script.pause.contains(&now) {
             assert!(
@@ -150,7 +166,8 @@ impl Client {
             }
         }
         if self.is_healthy(0) && observed.evicted_at.is_none() && now < self.kept_until() {
-            let unrenewed = !options.renew && options.min_hold > TTL / 2;
+            let unrenewed =
+                !options.renew && self.kept_until() > observed.acquired_at.unwrap() + TTL / 2;
             assert!(expiry.is_some() || unrenewed, "the claim ended before `min_hold`");
         }
         // If the last release failed or `Linger` was delayed, only expiry can remove the claim.
@@ -183,7 +200,7 @@ impl Client {
         assert!(!std::mem::replace(&mut observed.in_flight, true), "guarantee 8: requests overlap");
         observed.last_request_at = Some(now);
         match operation {
-            Operation::Attempt(_) | Operation::Withdraw => {
+            Operation::Attempt(_) | Operation::Follow | Operation::Withdraw => {
                 assert_eq!(
                     observed.acquire_results, 0,
                     "guarantee 8: an attempt after the acquire"
@@ -216,6 +233,14 @@ impl Client {
         let must_acquire = self.must_acquire();
         let holds = self.holds(now);
         let margin_before_expiry = self.margin_before_expiry();
+        match event {
+            EventKind::Acquired { fence, .. } => self.check_fence(world, *fence),
+            EventKind::Lost { .. } | EventKind::ReleaseMismatch { .. } => {
+                world.chains.losses.push((self.script.process, now));
+            }
+            _ => {}
+        }
+
         let observed = &mut self.observed;
         match event {
             EventKind::Acquired { .. } => {

@@ -2,10 +2,10 @@
 
 use super::checks::Observed;
 use super::script::{Incident, Script};
-use super::store::Request;
+use super::store::{Request, Response};
 use super::{MS, TTL, World};
-use crate::machine::queue::{KeyQueue, Member};
-use crate::machine::{Acquired, Effect, Input, Machine, NEVER, Operation, Status};
+use crate::machine::queue::Member;
+use crate::machine::{Acquired, Effect, Grant, Input, Machine, NEVER, Operation, Status, timing};
 use crate::types::{BootInstant, LossReason, Released};
 
 pub(super) struct Client {
@@ -13,7 +13,9 @@ pub(super) struct Client {
     pub(super) script: Script,
     pub(super) machine: Machine,
     pub(super) observed: Observed,
-    queue: KeyQueue<()>,
+    /// From the latest response.
+    place: Option<Grant>,
+    withdrawals: u32,
     member: Option<Member>,
     collect_at: BootInstant,
     release_at: BootInstant,
@@ -29,7 +31,8 @@ impl Client {
             script,
             machine,
             observed,
-            queue: KeyQueue::default(),
+            place: None,
+            withdrawals: 0,
             member: None,
             collect_at: NEVER,
             release_at: NEVER,
@@ -40,6 +43,7 @@ impl Client {
     pub(super) fn next_step_at(&self, world: &World<'_>) -> BootInstant {
         let driver = match self.machine.status() {
             Status::New => self.script.start_at,
+            _ if world.woken.contains(&self.id) => world.now,
             Status::Attempting => self.handoff_at(),
             _ => NEVER,
         };
@@ -66,7 +70,8 @@ impl Client {
         self.observed.met_rival |= world.store.has_rival_of(self.id, world.now);
         if self.machine.status() == Status::New {
             world.log.record(world.now, self.id, &self.script);
-            self.member = Some(self.queue.start(world.now, &mut self.machine));
+            let queue = &mut world.queues[self.script.process];
+            self.member = Some(queue.start(world.now, &mut self.machine));
             return self.send(world);
         }
         // In production these actions run on different threads, so after a process pause they can
@@ -81,7 +86,14 @@ impl Client {
 
     fn receive(&mut self, world: &mut World<'_>) {
         let status = self.machine.status();
-        if let Some(result) = world.network.take_result(self.id, world.now) {
+        if let Some(Response { input: result, place }) =
+            world.network.take_result(self.id, world.now)
+        {
+            self.place = place;
+            if matches!(result, Input::Withdrawn(Ok(()))) {
+                self.withdrawals += 1;
+                world.log.covered.insert("withdrew");
+            }
             let freed = matches!(result, Input::Released(Ok(Some(Released::Freed))));
             if freed && status == Status::Sweeping && self.observed.acquired_at.is_none() {
                 world.log.covered.insert("swept a late attempt");
@@ -99,7 +111,7 @@ impl Client {
             && world.rng.bool()
             && let Some(member) = &self.member
         {
-            self.queue.notify(world.now, member, world.rng.bool());
+            world.queues[self.script.process].notify(world.now, member, world.rng.bool());
             self.apply_effects(world);
             match world.rng.u8(..8) {
                 1 if self.is_out_of_time(world.now) => self.input(world, Input::NotSent),
@@ -130,12 +142,16 @@ impl Client {
             self.collect(world);
         }
         if world.now >= self.release_at {
-            self.release_at = NEVER;
-            self.observed.released = true;
-            // Twice, because release is idempotent.
-            self.input(world, Input::Release { used: true });
-            self.input(world, Input::Release { used: true });
+            self.release(world);
         }
+    }
+
+    fn release(&mut self, world: &mut World<'_>) {
+        self.release_at = NEVER;
+        self.observed.released = true;
+        // Twice, because release is idempotent.
+        self.input(world, Input::Release { used: true });
+        self.input(world, Input::Release { used: true });
     }
 
     fn collect(&mut self, world: &mut World<'_>) {
@@ -161,6 +177,16 @@ impl Client {
                 self.input(world, Input::OwnerHolds { until: world.now + TTL });
             }
             _ if self.machine.status() != Status::Held => {}
+            Incident::Interrupt => self.interrupt(world),
+            Incident::Detach => self.detach(world),
+            Incident::Wipe => wipe(world),
+            Incident::Failover => {
+                wipe(world);
+                for (process, queue) in world.queues.iter_mut().enumerate() {
+                    queue.on_disruption(world.now);
+                    world.chains.losses.push((process, world.now));
+                }
+            }
             Incident::ForcedRelease => {
                 world.store.remove(self.id);
                 self.observed.evicted_at = Some(world.now);
@@ -174,13 +200,48 @@ impl Client {
         }
     }
 
+    fn interrupt(&mut self, world: &mut World<'_>) {
+        let options = &self.script.options;
+        if !options.stop_margin.is_zero() && options.min_hold.is_zero() && options.renew {
+            self.observed.keep_until = Some(world.now + timing::margin(TTL) + options.stop_margin);
+            world.log.covered.insert("interrupted");
+            self.input(world, Input::Interrupted);
+            self.release(world);
+        }
+    }
+
+    fn detach(&mut self, world: &mut World<'_>) {
+        self.input(world, Input::Timeout);
+        let options = &self.script.options;
+        let is_allowed = options.max_hold.is_none() && options.min_hold.is_zero();
+        if is_allowed && self.machine.status() == Status::Held {
+            self.observed.keep_until = Some(world.now + TTL);
+            self.observed.released = true;
+            world.log.covered.insert("detached");
+            self.input(world, Input::Detach);
+        }
+    }
+
     fn send(&mut self, world: &mut World<'_>) {
+        self.apply_effects(world);
         let request = self.machine.take_request(world.now);
         self.apply_effects(world);
         let Some((operation, timeout)) = request else { return };
+        if operation == Operation::Follow {
+            let place = self.place.expect("a follower has no place in the store");
+            self.check_follow(world, place);
+            return self.input(world, Input::Followed(Some(place)));
+        }
+
         let Script { options, max_faults, fault_rate, .. } = &self.script;
         let with_fault = self.observed.faults < *max_faults && world.rng.f64() < *fault_rate;
-        let request = Request { client: self.id, mode: options.mode, operation, sent: world.now };
+        let request = Request {
+            client: self.id,
+            mode: options.mode,
+            operation,
+            sent: world.now,
+            withdrawals: self.withdrawals,
+        };
         let delivery = world.send(request, &self.script, timeout, with_fault);
         self.observed.record_delivery(&delivery, with_fault);
         self.check_request(world, operation, with_fault || delivery.has_failed);
@@ -200,8 +261,11 @@ impl Client {
 
     fn apply_effects(&mut self, world: &mut World<'_>) {
         if let Some(member) = &mut self.member {
-            self.queue.sync(world.now, member, &mut self.machine, || ());
+            let queue = &mut world.queues[self.script.process];
+            queue.sync(world.now, member, &mut self.machine, || self.id);
+            queue.take_woken(&mut world.woken);
         }
+        world.woken.retain(|id| *id != self.id);
         for effect in self.machine.take_effects().collect::<Vec<_>>() {
             world.log.record(world.now, self.id, &effect);
             if let Effect::Emit(event) = effect {
@@ -213,4 +277,9 @@ impl Client {
             self.collect_at = self.collect_at.min(world.now + self.script.collect_delay);
         }
     }
+}
+
+fn wipe(world: &mut World<'_>) {
+    world.store.clear();
+    world.chains.wiped_at = Some(world.now);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::script::{Script, pick};
-use super::store::Request;
+use super::store::{Request, Response};
 use super::{MS, TTL, World};
 use crate::machine::{Input, NEVER, Operation, timing};
 use crate::types::{BootInstant, Error};
@@ -12,7 +12,7 @@ use crate::types::{BootInstant, Error};
 pub(super) struct Network {
     requests: Vec<InTransit>,
     /// The client, the arrival time, and the response or timeout error.
-    results: Vec<(usize, BootInstant, Input)>,
+    results: Vec<(usize, BootInstant, Response)>,
 }
 
 struct InTransit {
@@ -48,7 +48,7 @@ impl Network {
         self.results.iter().find(|(to, ..)| *to == client).map_or(NEVER, |(_, at, _)| *at)
     }
 
-    pub(super) fn take_result(&mut self, client: usize, now: BootInstant) -> Option<Input> {
+    pub(super) fn take_result(&mut self, client: usize, now: BootInstant) -> Option<Response> {
         let index = self.results.iter().position(|(to, at, _)| *to == client && *at <= now)?;
         Some(self.results.swap_remove(index).2)
     }
@@ -81,7 +81,11 @@ impl World<'_> {
         let result_at = self.now + took;
         let has_failed = round_trip > timeout || !matches!(fault, None | Some(Slow));
         if has_failed {
-            self.network.results.push((request.client, result_at, failure(request.operation)));
+            self.network.results.push((
+                request.client,
+                result_at,
+                failure(request.operation).into(),
+            ));
         }
         let arrives = match fault {
             Some(ConnectionRefused | LostRequest) => return Delivery { took, has_failed },
@@ -107,6 +111,7 @@ fn failure(operation: Operation) -> Input {
     let error = Error::unavailable("injected fault");
     match operation {
         Operation::Attempt(_) => Input::Attempted(Err(error)),
+        Operation::Follow => Input::Followed(None),
         Operation::Withdraw => Input::Withdrawn(Err(error)),
         Operation::Renew => Input::Renewed(Err(error)),
         Operation::Release | Operation::Linger(_) => Input::Released(Err(error)),

@@ -5,6 +5,7 @@
 //! of them, and a higher number repeats each with further seeds. A few of those miss a limit: if the
 //! groups of readers happen to be small, or if only some clients hold waiters back from a FIFO store.
 
+mod chains;
 mod free_keys;
 mod order;
 mod own_release;
@@ -158,7 +159,7 @@ fn check_rate(scenario: &Scenario, history: &History, reference: &History) -> Ve
     let finished: Vec<_> = served.map(|call| call.time.end).collect();
     // A holder that is dropped looks like one that has finished. A FIFO store must keep its order until
     // waiters are dropped too, so the first of these callers get their grants, but cannot finish.
-    if scenario.kind == Kind::Fifo && scenario.patience == Patience::Dropped {
+    if scenario.kind.is_fifo() && scenario.patience == Patience::Dropped {
         check_windows(scenario, &outage, &history.grants, reference.grant_rate(&time), WINDOW)?;
         return check_windows(scenario, &outage, &finished, capacity, END - WINDOW);
     }

@@ -1,6 +1,6 @@
 //! A flash sale: busy clients ask for one key more often than it can be granted, beside a rarely used one.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkit_core::{DistributedLock, LockExt, Request, Settings};
@@ -42,6 +42,20 @@ pub(super) struct Outcome {
     pub(super) longest_queue: usize,
 }
 
+#[derive(Debug, Default)]
+struct Resource {
+    is_in_use: bool,
+    last_fence: Option<u64>,
+}
+
+impl Resource {
+    fn enter(&mut self, fence: Option<u64>) {
+        assert!(!self.is_in_use, "two holders");
+        assert!(fence > self.last_fence, "a fencing token is out of order");
+        *self = Self { is_in_use: true, last_fence: fence };
+    }
+}
+
 impl Sale {
     pub(super) fn new(instances: usize, timeout: u64) -> Self {
         Self { kind: Kind::Fifo, instances, rate: 150.0, timeout: MS(timeout), has_labels: false }
@@ -51,7 +65,10 @@ impl Sale {
         fastrand::seed(1);
         let store = Store::new(self.kind, ROUND_TRIP);
         let start = Instant::now();
-        let shop = |rate, seed| self.shop(store.client(Settings::default()), rate, seed, start);
+        let resource = Arc::default();
+        let shop = |rate, seed| {
+            self.shop(store.client(Settings::default()), Arc::clone(&resource), rate, seed, start)
+        };
         let quiet = tokio::spawn(shop(QUIET_RATE, 0));
         let busy: JoinSet<_> = (1..=self.instances)
             .map(|n| shop(self.rate / self.instances as f64, n as u64))
@@ -81,6 +98,7 @@ impl Sale {
     async fn shop(
         self,
         client: Arc<dyn DistributedLock>,
+        resource: Arc<Mutex<Resource>>,
         rate: f64,
         seed: u64,
         start: Instant,
@@ -96,10 +114,13 @@ impl Sale {
             sleep_until(start + at).await;
             let label = if self.has_labels { calls.len() } else { 0 }.to_string();
             let acquire = client.acquire(Request::new("k").timeout(self.timeout).label(label));
+            let resource = Arc::clone(&resource);
             calls.spawn(async move {
-                let Ok(_guard) = acquire.await else { return (at, None) };
+                let Ok(guard) = acquire.await else { return (at, None) };
                 let granted = start.elapsed();
+                resource.lock().unwrap().enter(guard.fence());
                 sleep(HOLD).await;
+                resource.lock().unwrap().is_in_use = false;
                 (at, Some(granted))
             });
         }

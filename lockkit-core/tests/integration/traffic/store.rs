@@ -18,8 +18,16 @@ pub(super) enum Kind {
     Unordered,
     /// Like SQL: a waiter also reads before it writes.
     ReadsFirst,
-    /// Like etcd: waiters queue in the store.
+    /// Like Redis with `fair=true`: waiters queue in the store.
     Fifo,
+    /// Like etcd: such a waiter can also follow another one of its client.
+    FifoWithChains,
+}
+
+impl Kind {
+    pub(super) fn is_fifo(self) -> bool {
+        matches!(self, Self::Fifo | Self::FifoWithChains)
+    }
 }
 
 #[derive(Debug)]
@@ -52,6 +60,9 @@ struct Entry {
     waiters: VecDeque<(Claim, Arc<Bell>)>,
     /// Each has its own bell, because a bell wakes its listeners in an order that no seed determines.
     watchers: Vec<Arc<Bell>>,
+    /// The fencing token of each claim that has joined the queue or been granted.
+    fences: HashMap<Token, u64>,
+    last_fence: u64,
 }
 
 /// Whether claims in the `others` modes leave no room for one in `mode`.
@@ -72,7 +83,7 @@ impl Entry {
         let waiters = self.waiters.iter().map(|(waiter, _)| waiter);
         let ahead = waiters.take_while(|waiter| waiter.token != claim.token);
         // Even without a queue, a waiting writer blocks new readers.
-        if kind == Kind::Fifo || claim.mode == Mode::Shared {
+        if kind.is_fifo() || claim.mode == Mode::Shared {
             return !excludes(holders.chain(ahead.map(|waiter| waiter.mode)), claim.mode);
         }
         !excludes(holders, claim.mode)
@@ -82,8 +93,21 @@ impl Entry {
     fn admitted(&self, kind: Kind) -> impl Iterator<Item = &(Claim, Arc<Bell>)> {
         let is_admitted = move |(waiter, _): &&(Claim, Arc<Bell>)| self.admits(kind, waiter);
         let front =
-            self.waiters.iter().take_while(move |entry| kind != Kind::Fifo || is_admitted(entry));
+            self.waiters.iter().take_while(move |entry| !kind.is_fifo() || is_admitted(entry));
         front.filter(is_admitted)
+    }
+
+    /// Issues a fencing token, unless the claim has one.
+    fn fence(&mut self, token: Token) -> u64 {
+        self.last_fence += 1;
+        *self.fences.entry(token).or_insert(self.last_fence)
+    }
+
+    /// The fencing token of the claim before this waiter.
+    fn predecessor(&self, token: Token) -> Option<u64> {
+        let claims = self.holders.iter().chain(self.waiters.iter().map(|(waiter, _)| waiter));
+        let before = claims.take_while(|claim| claim.token != token).last()?;
+        self.fences.get(&before.token).copied()
     }
 
     fn is_held_by(&self, token: Token) -> bool {
@@ -137,7 +161,8 @@ impl Store {
         // Redis has this with and without a queue, and SQL does not.
         capabilities.stored_reentrancy = self.kind != Kind::ReadsFirst;
         adjust(&mut capabilities);
-        capabilities.fair = self.kind == Kind::Fifo;
+        capabilities.fair = self.kind.is_fifo();
+        capabilities.forms_chains = self.kind == Kind::FifoWithChains;
         let core = core_on_clock_of(self.clock.core(), capabilities, settings);
         Arc::new(Client { core, store: Arc::clone(self) })
     }
@@ -203,6 +228,8 @@ impl DistributedLock for Client {
             claim,
             bell: Arc::default(),
             expects_grant: false,
+            place: Arc::default(),
+            has_followed: false,
         }
         .into_contender()
     }
@@ -214,6 +241,9 @@ struct ModelContender {
     claim: Claim,
     bell: Arc<Bell>,
     expects_grant: bool,
+    /// The fencing token and the lease of a claim that waits in the store.
+    place: Arc<Mutex<Option<(u64, Lease)>>>,
+    has_followed: bool,
 }
 
 impl ModelContender {
@@ -246,12 +276,15 @@ impl ModelContender {
             return None;
         }
 
-        let waits =
-            stage == Stage::Wait || (stage == Stage::First && self.store.kind == Kind::Fifo);
+        let waits = stage == Stage::Wait || (stage == Stage::First && self.store.kind.is_fifo());
         if waits && entry.waiters.iter().rev().all(|(waiter, _)| waiter.token != token) {
             entry.waiters.push_back((self.claim.clone(), Arc::clone(&self.bell)));
         }
-        let wake = if stage == Stage::Wait { self.bell.listen() } else { Wake::never() };
+        let mut wake = if stage == Stage::Wait { self.bell.listen() } else { Wake::never() };
+        if waits && self.store.kind == Kind::FifoWithChains {
+            *self.place.lock().unwrap() = Some((entry.fence(token), self.lease()));
+            wake = wake.behind(entry.predecessor(token));
+        }
         Some(Attempt::Busy { wake: wake.reliable_if(true), holder: entry.holder(), free_in: None })
     }
 }
@@ -276,7 +309,7 @@ impl ClaimOps for ModelContender {
             this.check(entry, stage).unwrap_or_else(|| {
                 entry.remove(this.claim.token);
                 entry.holders.push(this.claim.clone());
-                Attempt::Granted { fence: None, lease }
+                Attempt::Granted { fence: Some(entry.fence(this.claim.token)), lease }
             })
         };
         Ok(match self.request(write).await {
@@ -285,6 +318,11 @@ impl ClaimOps for ModelContender {
             }
             attempt => attempt,
         })
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        self.has_followed = true;
+        self.place.lock().unwrap().take()
     }
 
     fn expect_grant(&mut self) {
@@ -304,13 +342,14 @@ impl ClaimOps for ModelContender {
             // As on etcd, a waiter watches the one before it.
             let mut behind =
                 entry.waiters.iter().skip_while(|(waiter, _)| waiter.token != this.claim.token);
-            if kind == Kind::Fifo
+            if kind.is_fifo()
                 && !was_held
                 && let Some((_, bell)) = behind.nth(1)
             {
                 this.store.notify(bell);
             }
             entry.remove(this.claim.token);
+            entry.fences.remove(&this.claim.token);
             for (_, bell) in
                 entry.admitted(kind).filter(|(waiter, _)| !before.contains(&waiter.token))
             {
@@ -320,12 +359,12 @@ impl ClaimOps for ModelContender {
                 entry.watchers.retain(|bell| bell.listeners() > 0);
                 entry.watchers.iter().for_each(|bell| this.store.notify(bell));
             }
-            was_held
+            was_held || this.has_followed
         };
         if self.request(release).await {
             return Ok(Released::Freed);
         }
-        if self.store.kind == Kind::Fifo {
+        if self.store.kind.is_fifo() {
             self.store.state().abandoned.push(self.store.now());
         }
         Ok(Released::NotFound)

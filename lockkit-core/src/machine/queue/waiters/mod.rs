@@ -1,6 +1,7 @@
 //! The waiters of a key, and what happens to them. [`turns`] selects those that may send attempts,
 //! and [`places`] has the rules for a FIFO store.
 
+mod followers;
 mod places;
 mod reentry;
 mod turns;
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::places::Places;
+use super::chain::{Chain, MAX_CHAIN};
 use super::health::Health;
 use super::overload::{Departure, Overload};
 use super::own::OwnClaims;
@@ -27,12 +29,22 @@ pub(super) struct Context<'a, T> {
     pub(super) now: BootInstant,
     pub(super) own: &'a OwnClaims<T>,
     pub(super) slice: &'a mut TimeSlice,
+    pub(super) chain: &'a Chain,
     pub(super) round_trip: Duration,
     pub(super) hold_time: Duration,
     pub(super) woken: &'a mut Vec<T>,
 }
 
 impl<T> Context<'_, T> {
+    /// How many holds it takes to fill `time`. One, until the first has ended.
+    fn holds_in(&self, time: Duration) -> usize {
+        if self.hold_time.is_zero() {
+            return 1;
+        }
+        let holds = time.as_nanos().div_ceil(self.hold_time.as_nanos());
+        usize::try_from(holds).unwrap_or(usize::MAX).clamp(1, MAX_CHAIN)
+    }
+
     /// A claim that heads the key for longer than this is using it. One that has given up, or that
     /// releases at once, is gone after the hand-overs to it and from it.
     fn passage_time(&self) -> Duration {
@@ -193,6 +205,7 @@ impl<T: Clone> Waiters<T> {
                 let had_room = !cx.own.explains_refusal(waiter.mode, self.turns.len().max(1));
                 waiter.attempt =
                     Some(PendingAttempt { stalls_at: cx.now + stall_limit(options), had_room });
+                waiter.link = None;
                 waiter.due = NEVER;
                 waiter.out_of_turn_at = NEVER;
                 waiter.is_notified = false;
@@ -212,6 +225,7 @@ impl<T: Clone> Waiters<T> {
             waiter.attempt = None;
         } else if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
             waiter.attempt = None;
+            waiter.link = None;
             waiter.due = NEVER;
             // The failed attempt may have taken the lock.
             waiter.out_of_turn_at = retry_at;

@@ -6,7 +6,7 @@
 //! given up for a while, a backlogged client therefore follows two rules:
 //!
 //! - **It keeps one *run* of places**, and withdraws the others from the end. A run has as many places as
-//!   can hold the key together. The next run is taken at once, when no place is left, or the client holds
+//!   can hold the key together, or as a [chain](crate::machine::queue::chain) serves in a few round trips. The next run is taken at once, when no place is left, or the client holds
 //!   the key and has used half of them. Readers cost no hand-overs among themselves, and do not count.
 //! - **Its places belong to the client.** A granted claim goes to the oldest waiter that can use it, and a
 //!   caller that gives up leaves its place to another waiter. Both [exchange](crate::machine::exchange)
@@ -28,12 +28,17 @@ use crate::types::{BootInstant, Mode};
 /// A client with more waiters for a key is backlogged.
 const MAX_WAITERS_IN_ORDER: usize = 32;
 
+/// A chain lasts for this many round trips. A change of client then costs a fifth of the time.
+const RUN_ROUND_TRIPS: u32 = 8;
+
 #[derive(Debug)]
 pub(super) struct Places {
     pub(super) is_backlogged: bool,
     /// The number of places, apart from those of readers.
     pub(super) counted: usize,
     taken: u64,
+    /// The length of the latest run. A shorter one begins only when this one has been used.
+    run: usize,
     pace: Pace,
     /// The number of the latest place that was taken during a rest.
     check: Option<u64>,
@@ -44,7 +49,7 @@ pub(super) struct Places {
 impl Places {
     pub(super) fn new(now: BootInstant) -> Self {
         let pace = Pace::new(now);
-        Self { is_backlogged: false, counted: 0, taken: 0, pace, check: None, alarm: None }
+        Self { is_backlogged: false, counted: 0, taken: 0, run: 1, pace, check: None, alarm: None }
     }
 
     pub(super) fn alarm_for(&self, id: ClaimId) -> BootInstant {
@@ -73,7 +78,7 @@ impl<T: Clone> Waiters<T> {
             return;
         }
 
-        while let Some((id, last)) = self.last_excess_place()
+        while let Some((id, last)) = self.last_excess_place(cx)
             && last.can_withdraw
         {
             self.withdraw(cx, id);
@@ -81,17 +86,20 @@ impl<T: Clone> Waiters<T> {
         self.take_run(cx);
     }
 
-    fn run_length(&self, mode: Mode) -> usize {
-        capacity(mode)
+    fn run_length(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> usize {
+        if !waiter.can_follow {
+            return capacity(waiter.mode);
+        }
+        cx.holds_in(cx.round_trip * RUN_ROUND_TRIPS).min(self.places.pace.longest_run())
     }
 
     /// The last place, if the client has more than one run.
-    fn last_excess_place(&self) -> Option<(ClaimId, &Waiter<T>)> {
-        if self.places.counted <= 1 {
+    fn last_excess_place(&self, cx: &Context<'_, T>) -> Option<(ClaimId, &Waiter<T>)> {
+        if self.places.counted <= self.places.run {
             return None;
         }
         let (id, last) = self.places_from_last().find(|(_, last)| last.mode != Mode::Shared)?;
-        (self.places.counted > self.run_length(last.mode)).then_some((id, last))
+        (self.places.counted > self.run_length(cx, last)).then_some((id, last))
     }
 
     fn places_from_last(&self) -> impl Iterator<Item = (ClaimId, &Waiter<T>)> {
@@ -104,7 +112,7 @@ impl<T: Clone> Waiters<T> {
         let alarm = self.places.alarm.take();
         while let Some((id, next)) = self.next_waiter(cx) {
             if next.mode != Mode::Shared {
-                let length = self.run_length(next.mode);
+                let length = self.run_length(cx, next);
                 let is_due = left == 0 || (is_holding && left <= length / 2);
                 if !is_due || self.places.counted >= length {
                     return;
@@ -112,6 +120,7 @@ impl<T: Clone> Waiters<T> {
                 if self.places.pace.is_resting(cx.now) {
                     return self.rest(cx, id, alarm);
                 }
+                self.places.run = length;
             }
             self.give_turn(cx, id, cx.now);
         }
@@ -172,18 +181,20 @@ impl<T: Clone> Waiters<T> {
         }
 
         let wait = cx.now.since(since);
-        let width = self.run_length(waiter.mode);
+        let width = self.run_length(cx, waiter);
         let was_free = is_granted && self.places.check == Some(waiter.place);
         match self.demand(cx) {
             Some(demand) if !is_granted => self.places.pace.on_abandon(cx.now, wait, width, demand),
             Some(demand) if !was_free => self.places.pace.on_grant(cx.now, wait, width, demand),
-            _ => self.places.pace = Pace::new(cx.now),
+            _ if is_granted => self.places.pace.on_spare_capacity(cx.now),
+            _ => {}
         }
     }
 
     fn withdraw(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
         if let Some(waiter) = self.move_to(id, WaiterState::Queued) {
             waiter.withdraw_at = Some(cx.now);
+            waiter.link = None;
             cx.woken.push(waiter.handle.clone());
         }
     }
@@ -216,15 +227,15 @@ impl<T: Clone> Waiters<T> {
 
     /// The waiter that should take over the place of `id`, whose caller is giving up. That is the newest
     /// one without a place, or else the one with the last place.
-    pub(crate) fn heir(&self, now: BootInstant, id: ClaimId) -> Option<&T> {
+    pub(crate) fn heir(&self, cx: &Context<'_, T>, id: ClaimId) -> Option<&T> {
         if !self.places.is_backlogged {
             return None;
         }
         let leaving = self.by_id.get(&id).filter(|leaving| leaving.has_turn())?;
         let is_eligible = |(_, waiter): &(ClaimId, &Waiter<T>)| {
-            waiter.can_use_claim_of(leaving) && now < waiter.deadline
+            waiter.can_use_claim_of(leaving) && cx.now < waiter.deadline
         };
-        if self.last_excess_place().is_none()
+        if self.last_excess_place(cx).is_none()
             && let Some((_, unplaced)) = self.queued().rev().find(is_eligible)
         {
             return Some(&unplaced.handle);

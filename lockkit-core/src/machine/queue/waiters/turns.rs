@@ -36,6 +36,10 @@ impl<T: Clone> Waiters<T> {
         self.assign_turns(cx);
 
         let waiter = self.by_id.get(&id)?;
+        if waiter.link.is_some_and(|link| cx.chain.admits(cx.now, link)) {
+            return Some(NextAttempt { action: Action::Follow, ..NextAttempt::at(cx.now) });
+        }
+
         let pause_end = cx.slice.pause_end();
         let has_room = cx.own.room(waiter.mode) > 0;
         let is_unopposed = !self.is_fifo && !self.has_rival() && pause_end <= waiter.due;
@@ -51,11 +55,17 @@ impl<T: Clone> Waiters<T> {
             Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
             _ => self.places.alarm_for(id),
         };
+        // A first attempt that expects a free key would cost a follower another round trip.
+        let is_behind_own = if self.is_fifo {
+            waiter.can_follow && (!has_room || self.has_place_before(id))
+        } else {
+            !has_room
+        };
         Some(NextAttempt {
             at: waiter.next_attempt_at(pause_end),
             action: if waiter.withdraw_at.is_some() { Action::Withdraw } else { Action::Attempt },
             prospect,
-            is_blocked: waiter.state == WaiterState::Queued || (!has_room && !self.is_fifo),
+            is_blocked: waiter.state == WaiterState::Queued || is_behind_own,
             overlap: None,
             stalls_at,
         })

@@ -1,0 +1,74 @@
+//! Decides when a claim may start without a response from the store.
+//!
+//! A *follower* is a claim that the store has placed directly behind another claim of the same client,
+//! its *predecessor*. It starts as soon as the predecessor has started and has been released *cleanly*: by
+//! its guard, with no loss, `min_hold`, stop margin or ticket outstanding. It does not wait for the
+//! response to that release, so the round trips of such a *chain* overlap with the holds.
+//!
+//! **Mutual exclusion depends on this rule.** It is safe for these reasons:
+//!
+//! - The follower was stored before its predecessor left, so a stored claim excludes other clients at
+//!   every moment.
+//! - The predecessor was exclusive and has started, so every claim before it has ended.
+//! - The store has issued the follower's fencing token, and its lease counts from its own request.
+//!
+//! A predecessor is identified by its fencing token. Its claim token would not do, because a delayed
+//! attempt can store the same one again, further back.
+//!
+//! A follower that may not start waits until the store grants it the key, like any other waiter.
+
+use std::time::Duration;
+
+use crate::types::BootInstant;
+
+/// The most claims that a client stores ahead of time.
+pub(super) const MAX_CHAIN: usize = 32;
+
+/// A link is used for the TTL divided by this value. A follower whose claim has been deleted then finds
+/// out about as soon as a holder would.
+const LINK_LIFE_DIVISOR: u32 = 8;
+
+/// The store's evidence that a waiter is directly behind another claim.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Link {
+    /// The fencing token of that claim.
+    pub(super) predecessor: u64,
+    /// The send time of the attempt that showed it.
+    sent: BootInstant,
+    expires: BootInstant,
+}
+
+impl Link {
+    pub(in crate::machine) fn new(predecessor: u64, sent: BootInstant, ttl: Duration) -> Self {
+        Self { predecessor, sent, expires: sent + ttl / LINK_LIFE_DIVISOR }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    /// The fencing token of the client's latest holder, if that has been released cleanly.
+    released: Option<u64>,
+    /// When the store may last have lost or deleted claims of the client.
+    ended_at: Option<BootInstant>,
+}
+
+impl Chain {
+    /// Whether the follower with this `link` may start.
+    pub(super) fn admits(&self, now: BootInstant, link: Link) -> bool {
+        let is_current = now < link.expires && Some(link.sent) > self.ended_at;
+        is_current && self.released == Some(link.predecessor)
+    }
+
+    pub(super) fn on_grant(&mut self) {
+        self.released = None;
+    }
+
+    pub(super) fn on_clean_release(&mut self, fence: u64) {
+        self.released = Some(fence);
+    }
+
+    /// Makes the followers that were stored before `at` ask the store, because they may be gone.
+    pub(super) fn end(&mut self, at: BootInstant) {
+        self.ended_at = self.ended_at.max(Some(at));
+    }
+}

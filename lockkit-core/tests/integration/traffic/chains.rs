@@ -1,0 +1,41 @@
+//! A popular key runs at the speed of the work, and other clients still get it.
+
+use super::sale::Sale;
+use super::store::Kind;
+
+const KINDS: [Kind; 1] = [Kind::FifoWithChains];
+
+/// The grants per second of a local mutex.
+const LIMIT: f64 = 1000.0 / 3.0;
+
+#[tokio::test(start_paused = true)]
+async fn every_caller_of_a_sale_is_served() {
+    for kind in KINDS {
+        for (instances, has_labels) in [(1, false), (3, false), (3, true)] {
+            let sale = Sale { kind, has_labels, ..Sale::new(instances, 2000) };
+            let outcome = sale.run().await;
+            assert!(outcome.rate >= sale.rate * 0.9, "{sale:?}: {outcome:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversubscribed_key_is_held_most_of_the_time() {
+    for kind in KINDS {
+        for instances in [1, 3] {
+            let sale = Sale { kind, rate: 600.0, ..Sale::new(instances, 2000) };
+            let outcome = sale.run().await;
+            assert!(outcome.rate >= LIMIT * 0.6, "{sale:?}: {outcome:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_shrink_so_that_a_rarely_used_client_is_served() {
+    for (instances, timeout) in [(3, 500), (10, 2000), (30, 2000)] {
+        let sale =
+            Sale { kind: Kind::FifoWithChains, rate: 600.0, ..Sale::new(instances, timeout) };
+        let outcome = sale.run().await;
+        assert!(outcome.quiet_share >= 0.9, "{sale:?}: {outcome:?}");
+    }
+}
