@@ -368,6 +368,10 @@ impl ClaimOps for FaultyContender {
         self.inner.withdraw(deadline).await
     }
 
+    fn join_chain(&mut self) {
+        self.inner.join_chain();
+    }
+
     fn follow(&mut self) -> Option<(u64, Lease)> {
         self.inner.follow()
     }

@@ -143,6 +143,14 @@ pub trait ClaimOps: Send + Sized + 'static {
         ready(Err(Error::configuration(message)))
     }
 
+    /// Announces that the next attempt may store the claim behind those of this client that have joined
+    /// too, and report it as [behind](crate::Wake::behind) the last of them.
+    ///
+    /// The engine calls this only if the backend forms chains and can [`withdraw`](Self::withdraw), and its
+    /// store has no queue. Until the claim has been withdrawn, no attempt may take it for the holder merely
+    /// because the store has it.
+    fn join_chain(&mut self) {}
+
     /// Takes the lock without a request, and returns the claim's fencing token and its lease. A backend
     /// that implements this sets [`Capabilities::forms_chains`](crate::Capabilities::forms_chains).
     ///

@@ -57,6 +57,9 @@ pub trait Contender: sealed::Sealed + Debug + Send + 'static {
     /// See [`ClaimOps::withdraw`].
     fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()>;
 
+    /// See [`ClaimOps::join_chain`].
+    fn join_chain(&mut self);
+
     /// See [`ClaimOps::follow`].
     fn follow(&mut self) -> Option<(u64, Lease)>;
 }
@@ -136,6 +139,10 @@ impl<T: ClaimOps> Contender for Erased<T> {
     fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()> {
         let deadline = deadline.assigned_to(self.claim(), Priority::Release);
         Box::pin(self.0.withdraw(deadline))
+    }
+
+    fn join_chain(&mut self) {
+        self.0.join_chain();
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {

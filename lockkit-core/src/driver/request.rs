@@ -47,10 +47,14 @@ impl LiveClaim {
         };
         let (operation, timeout) = state.machine.take_request(now)?;
         if operation == Operation::Attempt(Stage::Wait)
-            && state.machine.expects_grant()
             && let Some(contender) = self.contender.lock().as_mut()
         {
-            contender.expect_grant();
+            if state.machine.expects_grant() {
+                contender.expect_grant();
+            }
+            if state.machine.joins_chain() {
+                contender.join_chain();
+            }
         }
         let live = Arc::clone(self);
         let future = InFlight::new(async move {

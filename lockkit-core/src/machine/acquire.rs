@@ -79,7 +79,7 @@ impl Acquiring {
     pub(super) fn request(&mut self, options: &Options, history: &mut AttemptHistory) -> Operation {
         history.queued_since = None;
         match self.next_attempt.action {
-            Action::Attempt => self.attempt(options, history),
+            Action::Attempt | Action::Join => self.attempt(options, history),
             Action::Follow => Operation::Follow,
             Action::Withdraw => Operation::Withdraw,
         }
@@ -90,7 +90,10 @@ impl Acquiring {
         let expects_grant = !history.seen_busy || self.next_attempt.prospect == Prospect::Free;
         let stage = if options.is_try() {
             Stage::Try
-        } else if !history.has_attempted && expects_grant {
+        } else if !history.has_attempted
+            && expects_grant
+            && self.next_attempt.action != Action::Join
+        {
             Stage::First
         } else {
             Stage::Wait
@@ -259,11 +262,8 @@ impl Machine {
             let error = Error::unavailable("the grant arrived after its lease had expired");
             return self.on_error(now, sent, error);
         }
-        let took = now.since(sent);
-        self.history.granted = (sent, took);
-        // An attempt that overlapped a release has shared its round trip.
-        self.history.hand_over = if self.history.overlap.is_some() { took / 2 } else { took };
-        self.fence = grant.fence;
+        self.history.granted = (sent, now.since(sent));
+        self.chain.fence = grant.fence;
         self.offer(grant);
     }
 

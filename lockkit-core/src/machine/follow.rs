@@ -1,13 +1,33 @@
 //! A claim's part in a [chain](super::queue): it starts without a request, and lets the next one do so.
 
-use std::time::Duration;
-
-use super::queue::{Link, Report, Role};
+use super::queue::{Action, Link, Report, Role};
 use super::release::Failure;
-use super::{Busy, Grant, Machine, Phase};
+use super::{Busy, Grant, Machine, Phase, Status};
 use crate::types::BootInstant;
 
+#[derive(Debug, Default)]
+pub(super) struct ChainState {
+    /// The fencing token of the grant.
+    pub(super) fence: Option<u64>,
+    /// Whether the latest attempt was an [`Action::Join`].
+    pub(super) has_joined: bool,
+    pub(super) has_followed: bool,
+}
+
+impl ChainState {
+    pub(super) fn on_request(&mut self, action: Action) {
+        if action != Action::Follow {
+            self.has_joined = action == Action::Join;
+        }
+    }
+}
+
 impl Machine {
+    /// Whether the attempt that has just been taken may store the claim behind others of its client.
+    pub(crate) fn joins_chain(&self) -> bool {
+        self.chain.has_joined
+    }
+
     /// Whether the operation that is due is [`Follow`](super::Operation::Follow).
     pub(crate) fn is_about_to_follow(&self) -> bool {
         matches!(&self.phase, Phase::Acquiring(acquiring) if acquiring.is_about_to_follow())
@@ -32,14 +52,19 @@ impl Machine {
         self.in_doubt.granted = true;
         self.on_grant(now, now, grant);
         self.history.granted = (now, self.history.refusal_took);
-        self.history.hand_over = Duration::ZERO;
+        self.chain.has_followed = self.status() == Status::Granted;
     }
 
     /// The claim's fencing token, if its guard has released it and nothing keeps it in the store.
     pub(super) fn clean_release(&self) -> Option<u64> {
         let Phase::Releasing(releasing) = &self.phase else { return None };
         let is_clean = releasing.follows_hold() && matches!(self.role(), Role::Releasing(_));
-        if is_clean && self.options.can_follow() { self.fence } else { None }
+        if is_clean && self.options.can_follow() { self.chain.fence } else { None }
+    }
+
+    /// Whether the guard has released the claim, but it stays in the store.
+    pub(super) fn is_lingering(&self) -> bool {
+        matches!(self.phase, Phase::Releasing(_)) && self.role() == Role::Holding
     }
 
     pub(super) fn has_lost(&self) -> bool {

@@ -28,8 +28,6 @@ pub(super) struct AttemptHistory {
     pub(super) other_limit: Option<Failure>,
     /// The send time and the duration of the successful attempt.
     pub(super) granted: (BootInstant, Duration),
-    /// For how long the key was idle because of that attempt.
-    pub(super) hand_over: Duration,
     /// Whether the store has refused an attempt.
     was_refused: bool,
     /// The duration of the last refused attempt.
@@ -51,7 +49,6 @@ impl AttemptHistory {
             last_error: None,
             other_limit: None,
             granted: (started, Duration::ZERO),
-            hand_over: Duration::ZERO,
             was_refused: false,
             refusal_took: Duration::ZERO,
             overlap: None,
@@ -66,7 +63,6 @@ impl AttemptHistory {
         swap(&mut self.queued_since, &mut other.queued_since);
         swap(&mut self.overlap, &mut other.overlap);
         swap(&mut self.granted, &mut other.granted);
-        swap(&mut self.hand_over, &mut other.hand_over);
         swap(&mut self.refusal_took, &mut other.refusal_took);
     }
 

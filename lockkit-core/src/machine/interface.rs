@@ -72,7 +72,9 @@ impl Options {
     /// Whether the claim can be part of a chain, as a follower or as a predecessor.
     pub(super) fn can_follow(&self) -> bool {
         let is_plain = self.mode == Mode::Exclusive && self.min_hold.is_zero();
-        self.may_chain && is_plain && self.is_interchangeable()
+        // Without a queue, the store never grants the key to a follower that may not start.
+        let can_recover = self.store_has_queue || self.can_withdraw;
+        self.may_chain && can_recover && is_plain && self.is_interchangeable()
     }
 
     pub(super) fn has_zero_timeout(&self) -> bool {

@@ -38,6 +38,7 @@ pub(crate) mod timing;
 use std::time::Duration;
 
 use self::acquire::{Acquiring, Uncollected};
+use self::follow::ChainState;
 use self::history::AttemptHistory;
 use self::hold::Held;
 use self::in_doubt::InDoubtRequests;
@@ -62,8 +63,7 @@ pub(crate) struct Machine {
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
     history: AttemptHistory,
-    /// The fencing token of the grant.
-    fence: Option<u64>,
+    chain: ChainState,
     uncollected: Option<Uncollected>,
     in_doubt: InDoubtRequests,
     /// Why `release` returns an error.
@@ -97,7 +97,7 @@ impl Machine {
             in_flight: None,
             acquire_deadline: NEVER,
             history: AttemptHistory::new(NEVER),
-            fence: None,
+            chain: ChainState::default(),
             uncollected: None,
             in_doubt: InDoubtRequests::default(),
             failure: None,
@@ -172,7 +172,10 @@ impl Machine {
         }
         let options = &self.options;
         let operation = match &mut self.phase {
-            Phase::Acquiring(acquiring) => acquiring.request(options, &mut self.history),
+            Phase::Acquiring(acquiring) => {
+                self.chain.on_request(acquiring.next_attempt.action);
+                acquiring.request(options, &mut self.history)
+            }
             Phase::Held(_) | Phase::Lingering(_) => Operation::Renew,
             Phase::Releasing(releasing) => releasing.request(now, options),
             Phase::Sweeping(_) => Operation::Release,

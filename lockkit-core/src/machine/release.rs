@@ -138,7 +138,10 @@ impl Machine {
     fn usage(&self, held: Duration) -> Usage {
         let (attempted_at, round_trip) = self.history.granted;
         let limit = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
-        Usage { attempted_at, round_trip, held, hand_over: self.history.hand_over, limit }
+        // An attempt that overlapped a release has shared its round trip.
+        let hand_over = if self.history.overlap.is_some() { round_trip / 2 } else { round_trip };
+        let has_followed = self.chain.has_followed;
+        Usage { attempted_at, round_trip, held, hand_over, has_followed, limit }
     }
 
     pub(super) fn role_during(&self, releasing: &Releasing) -> Role {

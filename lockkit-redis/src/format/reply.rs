@@ -33,6 +33,27 @@ pub(crate) fn acquire(key: &Key, requested: Mode, reply: &Value) -> Result<Acqui
     }
 }
 
+/// A claim that is stored behind another one of its client.
+#[derive(Debug)]
+pub(crate) struct Follower {
+    pub(crate) fence: u64,
+    /// The fencing token of that other claim.
+    pub(crate) predecessor: u64,
+    pub(crate) holder: Option<Holder>,
+}
+
+/// Parses the reply of `join_chain.lua`. Returns `None` if it is one for [`acquire`].
+pub(crate) fn follower(reply: &Value) -> Result<Option<Follower>> {
+    let [Value::Int(2), fence, predecessor, fields @ ..] = array(reply)? else { return Ok(None) };
+    let fence = unsigned(fence)?;
+    Ok(Some(Follower { fence, predecessor: unsigned(predecessor)?, holder: holder(fields)? }))
+}
+
+/// Whether `linger.lua` has refused a claim because its chain still has others.
+pub(crate) fn is_chain_in_use(reply: &Value) -> bool {
+    matches!(reply, Value::Int(-1))
+}
+
 /// Parses the reply of `inspect.lua`.
 pub(crate) fn inspect(reply: &Value) -> Result<Option<Holder>> {
     match reply {

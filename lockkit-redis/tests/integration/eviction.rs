@@ -33,7 +33,7 @@ const KINDS: [Kind; 7] = [
     ("stored_reentrancy=true", |request| request.owner("a:1:b"), 2),
 ];
 
-fn evicting() -> RedisBuilder {
+pub(crate) fn evicting() -> RedisBuilder {
     Redis::builder().max_memory(ROOMY, "volatile-lru")
 }
 
@@ -67,7 +67,7 @@ async fn fill(servers: &[&Redis]) {
     eventually(TEST_TIMEOUT, "the eviction", || servers.iter().all(is_evicted)).await;
 }
 
-async fn evict(servers: &[&Redis]) {
+pub(crate) async fn evict(servers: &[&Redis]) {
     fill(servers).await;
     set_max_memory(servers, ROOMY);
 }

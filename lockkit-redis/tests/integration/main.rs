@@ -5,6 +5,7 @@
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
 mod batches;
+mod chains;
 mod cluster;
 mod credentials;
 mod current_servers;

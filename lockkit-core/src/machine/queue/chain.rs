@@ -15,7 +15,8 @@
 //! A predecessor is identified by its fencing token. Its claim token would not do, because a delayed
 //! attempt can store the same one again, further back.
 //!
-//! A follower that may not start waits until the store grants it the key, like any other waiter.
+//! On a FIFO store, a follower that may not start waits until the store grants it the key, like any other
+//! waiter. Elsewhere it is [withdrawn](super::waiters).
 
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ impl Link {
 pub(super) struct Chain {
     /// The fencing token of the client's latest holder, if that has been released cleanly.
     released: Option<u64>,
+    /// When the latest holder was released, cleanly or not.
+    released_at: Option<BootInstant>,
+    /// Whether the latest holder has joined a chain, and followers can still expect to start behind it.
+    is_open: bool,
     /// When the store may last have lost or deleted claims of the client.
     ended_at: Option<BootInstant>,
 }
@@ -59,12 +64,28 @@ impl Chain {
         is_current && self.released == Some(link.predecessor)
     }
 
-    pub(super) fn on_grant(&mut self) {
+    /// Whether a new claim could follow the latest holder.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    pub(super) fn on_grant(&mut self, has_joined: bool) {
         self.released = None;
+        self.is_open = has_joined;
     }
 
     pub(super) fn on_clean_release(&mut self, fence: u64) {
         self.released = Some(fence);
+        self.is_open = true;
+    }
+
+    /// Records a release, and returns the time since the previous one.
+    pub(super) fn time_release(&mut self, now: BootInstant) -> Duration {
+        self.released_at.replace(now).map_or_default(|previous| now.since(previous))
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_open = false;
     }
 
     /// Makes the followers that were stored before `at` ask the store, because they may be gone.

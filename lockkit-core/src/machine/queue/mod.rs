@@ -122,7 +122,7 @@ impl<T: Clone> KeyQueue<T> {
             |waiters: &Waiters<T>| options.stored_owner.is_some() && waiters.allows_reentry(now);
         let is_contended = self.waiters.as_deref().is_some_and(|waiters| !may_overtake(waiters))
             || self.own.is_releasing_for(options.mode)
-            || (options.can_follow() && self.own.has_whole_key())
+            || (options.can_follow() && self.own.has_whole_key() && self.chain_accepts(options))
             || self.slice.pause_end() > now;
         self.claims_started += 1;
         Member {
@@ -130,6 +130,10 @@ impl<T: Clone> KeyQueue<T> {
             role: Role::Acquiring,
             is_scheduled: is_contended && !options.resumes,
         }
+    }
+
+    fn chain_accepts(&self, options: &Options) -> bool {
+        options.store_has_queue || self.chain.is_open()
     }
 
     /// The error of a call that the client's waiters rule out. A FIFO store decides that itself.
@@ -191,7 +195,7 @@ impl<T: Clone> KeyQueue<T> {
             self.sync_waiter(now, member.id, machine, report, &handle)
         };
         let Some(next_attempt) = next_attempt else { return };
-        if next_attempt.action != Action::Attempt {
+        if matches!(next_attempt.action, Action::Follow | Action::Withdraw) {
             return machine.handle(now, Input::NextAttempt(next_attempt));
         }
 
@@ -233,7 +237,11 @@ impl<T: Clone> KeyQueue<T> {
             Some(Report::Refused { busy, subscribes, link }) => {
                 // The first refusal precedes the waiters, so `sync` has not recorded it.
                 waiters.health.on_response(now);
-                waiters.on_refusal(&mut cx, id, options, &busy, subscribes);
+                if link.is_some() && !options.store_has_queue {
+                    waiters.on_joined(now, id);
+                } else {
+                    waiters.on_refusal(&mut cx, id, options, &busy, subscribes);
+                }
                 waiters.set_link(id, link);
             }
             Some(Report::Failed { retry_at, error }) => {
@@ -271,13 +279,13 @@ impl<T: Clone> KeyQueue<T> {
         let previous = std::mem::replace(&mut member.role, role);
         member.is_scheduled = false;
         if let Some(Report::Used(usage)) = report {
-            self.record_hold_time(usage.held);
-            if machine.options().uses_time_slice() {
-                self.slice.record(now, usage, self.own.count());
-            }
+            self.record_usage(now, usage, machine.options());
         }
         if machine.has_lost() {
             self.chain.end(now);
+        }
+        if machine.has_lost() || machine.is_lingering() {
+            self.close_chain(now);
         }
         if role == previous {
             return;
@@ -290,7 +298,7 @@ impl<T: Clone> KeyQueue<T> {
         if let Some(fence) = released {
             self.chain.on_clean_release(fence);
         } else if role == Role::Holding {
-            self.chain.on_grant();
+            self.chain.on_grant(machine.joins_chain());
         }
 
         let Some((waiters, mut cx)) = self.waiters(now) else { return };
@@ -317,10 +325,26 @@ impl<T: Clone> KeyQueue<T> {
         self.waiters.take_if(|waiters| waiters.is_obsolete(now));
     }
 
-    /// One slow holder must not keep the estimate high for long.
-    fn record_hold_time(&mut self, held: Duration) {
+    fn record_usage(&mut self, now: BootInstant, mut usage: Usage, options: &Options) {
+        let held = usage.held;
         let average = if self.hold_time.is_zero() { held } else { (self.hold_time * 3 + held) / 4 };
+        // One slow holder must not keep the estimate high for long.
         self.hold_time = average.min(held * 2).max(MIN_HOLD_TIME);
+
+        let since_last = self.chain.time_release(now);
+        if usage.has_followed {
+            usage.hand_over = since_last.saturating_sub(held);
+        }
+        if options.uses_time_slice() {
+            self.slice.record(now, usage, self.own.count());
+        }
+    }
+
+    fn close_chain(&mut self, now: BootInstant) {
+        self.chain.close();
+        if let Some((waiters, mut cx)) = self.waiters(now) {
+            waiters.assign_turns(&mut cx);
+        }
     }
 
     /// Records that the store may have lost the client's claims `at` that time.

@@ -66,6 +66,8 @@ pub(crate) struct NextAttempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     Attempt,
+    /// Its attempt may also store it behind the claims of its client, although the store has no queue.
+    Join,
     /// It starts without a request, because its [predecessor](super::chain) has been released.
     Follow,
     /// It leaves the store's queue, and its caller goes on waiting in the client.

@@ -58,6 +58,8 @@ pub(crate) struct Usage {
     pub(crate) held: Duration,
     /// The time for which the key was idle because of that attempt.
     pub(crate) hand_over: Duration,
+    /// Whether the claim has started as a follower, so that it was stored before its turn.
+    pub(crate) has_followed: bool,
     /// How many claims can hold the key together.
     pub(crate) limit: u32,
 }
@@ -73,6 +75,7 @@ impl Usage {
 pub(super) struct TimeSlice {
     /// The length of the slice in pauses, before it is capped.
     pauses: u32,
+    length: Duration,
     used: Duration,
     /// The same time, if the key had no permits beyond those that the client held.
     used_of_own: Duration,
@@ -96,6 +99,7 @@ impl Default for TimeSlice {
         let past = BootInstant::from_nanos(0);
         Self {
             pauses: u32::MAX,
+            length: Duration::ZERO,
             used: Duration::ZERO,
             used_of_own: Duration::ZERO,
             used_up_at: None,
@@ -114,6 +118,15 @@ impl TimeSlice {
     /// The earliest time for the client's next attempt.
     pub(super) fn pause_end(&self) -> BootInstant {
         self.pause_end
+    }
+
+    /// What is left of the slice, as of the latest release.
+    pub(super) fn remaining(&self) -> Duration {
+        if self.used_up_at.is_some() {
+            Duration::ZERO
+        } else {
+            self.length.saturating_sub(self.used)
+        }
     }
 
     pub(super) fn pause_until(&mut self, end: BootInstant) {
@@ -157,7 +170,8 @@ impl TimeSlice {
             _ => {}
         }
 
-        if self.used_up_at.take_if(|at| usage.attempted_at >= *at).is_some() {
+        if self.used_up_at.take_if(|at| usage.attempted_at >= *at && !usage.has_followed).is_some()
+        {
             self.pauses = self.pauses.saturating_mul(2);
             self.used = Duration::ZERO;
             self.used_of_own = Duration::ZERO;
@@ -180,11 +194,12 @@ impl TimeSlice {
 
         // A distant store has long pauses, so they must be rarer.
         let longest = (self.round_trip * 24).clamp(MAX_SLICE, MAX_SLICE * 2);
-        let length = self.pause.saturating_mul(self.pauses).min(longest);
+        self.length = self.pause.saturating_mul(self.pauses).min(longest);
         let keeps_last_permits = self.used_of_own >= longest.mul_f64(LAST_PERMITS_FACTOR);
-        let is_used_up = self.used >= length || (has_rival && keeps_last_permits);
+        let is_used_up = self.used >= self.length || (has_rival && keeps_last_permits);
         // Later releases of permits do not postpone the pause; otherwise the semaphore would drain.
-        if is_used_up && self.used_up_at.is_none() {
+        // Those of followers do, because the key is not free before the last.
+        if is_used_up && (self.used_up_at.is_none() || usage.has_followed) {
             self.used_up_at = Some(now);
             self.pause_end = now + self.pause + RELEASER_EXTRA;
         }
@@ -214,6 +229,7 @@ mod tests {
             round_trip: Duration::ZERO,
             held,
             hand_over: Duration::ZERO,
+            has_followed: false,
             limit: 1,
         }
     }

@@ -19,6 +19,8 @@ pub(super) struct Waiter<T> {
     pub(super) can_follow: bool,
     /// From its latest attempt, unless it has sent or is about to send another request.
     pub(super) link: Option<Link>,
+    /// Whether a store without a queue keeps it behind a claim of this client.
+    pub(super) is_follower: bool,
     pub(super) can_withdraw: bool,
     /// Set until it has left the store's queue: when the request for that is due.
     pub(super) withdraw_at: Option<BootInstant>,
@@ -68,6 +70,7 @@ impl<T> Waiter<T> {
             place: 0,
             can_follow: machine.options.can_follow(),
             link: None,
+            is_follower: false,
             // The next check for a re-entry would join the queue again.
             can_withdraw: machine.options.can_withdraw && machine.options.stored_owner.is_none(),
             withdraw_at: None,
@@ -100,6 +103,9 @@ impl<T> Waiter<T> {
     pub(super) fn next_attempt_at(&self, pause_end: BootInstant) -> BootInstant {
         if let Some(at) = self.withdraw_at {
             return at;
+        }
+        if self.is_follower {
+            return NEVER;
         }
         let at = match self.state {
             WaiterState::Queued => self.reentry_at.min(self.blocker_poll_at),

@@ -16,6 +16,7 @@ pub(super) struct Client {
     /// From the latest response.
     place: Option<Grant>,
     withdrawals: u32,
+    has_joined: bool,
     member: Option<Member>,
     collect_at: BootInstant,
     release_at: BootInstant,
@@ -33,6 +34,7 @@ impl Client {
             observed,
             place: None,
             withdrawals: 0,
+            has_joined: false,
             member: None,
             collect_at: NEVER,
             release_at: NEVER,
@@ -92,6 +94,7 @@ impl Client {
             self.place = place;
             if matches!(result, Input::Withdrawn(Ok(()))) {
                 self.withdrawals += 1;
+                self.has_joined = false;
                 world.log.covered.insert("withdrew");
             }
             let freed = matches!(result, Input::Released(Ok(Some(Released::Freed))));
@@ -233,6 +236,7 @@ impl Client {
             return self.input(world, Input::Followed(Some(place)));
         }
 
+        self.has_joined |= matches!(operation, Operation::Attempt(_)) && self.machine.joins_chain();
         let Script { options, max_faults, fault_rate, .. } = &self.script;
         let with_fault = self.observed.faults < *max_faults && world.rng.f64() < *fault_rate;
         let request = Request {
@@ -241,6 +245,7 @@ impl Client {
             operation,
             sent: world.now,
             withdrawals: self.withdrawals,
+            chain: self.has_joined.then_some(self.script.process),
         };
         let delivery = world.send(request, &self.script, timeout, with_fault);
         self.observed.record_delivery(&delivery, with_fault);

@@ -129,6 +129,11 @@ fn guarantees_hold_in_chains_on_a_fifo_store() {
 }
 
 #[test]
+fn guarantees_hold_in_chains_on_a_store_without_a_queue() {
+    check_schedules(Kind::Chains, CHAIN_SCHEDULES, &chain_checks::SITUATIONS);
+}
+
+#[test]
 fn guarantees_hold_in_every_schedule() {
     let losses = ["expired", "gone", "session_ended", "max_hold"];
     let others = [

@@ -14,6 +14,8 @@ pub(super) enum Kind {
     HoldersOnly,
     /// All of them, like etcd.
     Fifo,
+    /// Those that join the chain of their process, like Redis.
+    Chains,
 }
 
 pub(super) struct Store {
@@ -21,6 +23,8 @@ pub(super) struct Store {
     /// In the order of their fencing tokens.
     claims: Vec<StoredClaim>,
     last_fence: u64,
+    /// The clients that have been withdrawn from a chain, each with its earlier number of withdrawals.
+    retired: Vec<(usize, u32)>,
     /// How long a TTL lasts in the clients' time. The store's clock runs up to 1 % faster.
     ttl: Duration,
     supports_linger: bool,
@@ -32,6 +36,7 @@ struct StoredClaim {
     client: usize,
     mode: Mode,
     fence: u64,
+    chain: Option<usize>,
     withdrawals: u32,
     expires: BootInstant,
 }
@@ -43,6 +48,8 @@ pub(super) struct Request {
     pub(super) sent: BootInstant,
     /// How often the claim has been withdrawn. A late withdrawal has no effect on a later attempt.
     pub(super) withdrawals: u32,
+    /// The claim's process, if it has joined a chain since then.
+    pub(super) chain: Option<usize>,
 }
 
 pub(super) struct Response {
@@ -61,7 +68,15 @@ impl Store {
     pub(super) fn new(kind: Kind, rng: &mut Rng) -> Self {
         let ttl = TTL.mul_f64(1.0 - rng.f64() / 100.0);
         let supports_linger = rng.bool();
-        Self { kind, claims: Vec::new(), last_fence: 0, ttl, supports_linger, releases: 0 }
+        Self {
+            kind,
+            claims: Vec::new(),
+            last_fence: 0,
+            retired: Vec::new(),
+            ttl,
+            supports_linger,
+            releases: 0,
+        }
     }
 
     /// When the client's claim expires, if it exists at `now`.
@@ -95,9 +110,16 @@ impl Store {
         let exists = self.expiry(client, now).is_some();
         let released = if exists { Released::Freed } else { Released::NotFound };
         Response::from(match operation {
+            // It has a claim token that the client no longer uses, and so concerns another claim.
+            Operation::Attempt(_) if self.retired.contains(&(client, withdrawals)) => {
+                Input::Attempted(Ok(AttemptOutcome::Busy(Busy::default())))
+            }
             Operation::Attempt(stage) => return self.attempt(now, request, stage),
             Operation::Follow => unreachable!("a follower sends no request"),
             Operation::Withdraw => {
+                if self.kind == Kind::Chains {
+                    self.retired.push((client, withdrawals));
+                }
                 self.claims
                     .retain(|claim| claim.client != client || claim.withdrawals > withdrawals);
                 self.releases += u32::from(exists);
@@ -126,7 +148,10 @@ impl Store {
         let earlier = &self.claims[..position.unwrap_or(self.claims.len())];
         let length = LeaseLength { ttl: TTL, validity: TTL };
         let grant = |fence| Grant { fence: Some(fence), lease: lease(request.sent), length };
-        if admits(earlier, request.mode) {
+        let joins =
+            request.chain.is_some() && self.claims.iter().all(|claim| claim.chain == request.chain);
+        let finds_itself = self.kind == Kind::Chains && position.is_some() && !joins;
+        if finds_itself || admits(earlier, request.mode) {
             let fence = self.put(request, now + self.ttl);
             return Input::Attempted(Ok(AttemptOutcome::Granted(grant(fence)))).into();
         }
@@ -137,7 +162,7 @@ impl Store {
             ..Busy::default()
         };
         let mut place = None;
-        if self.kind == Kind::Fifo && stage != Stage::Try {
+        if joins || (self.kind == Kind::Fifo && stage != Stage::Try) {
             busy.predecessor = earlier.last().map(|claim| claim.fence);
             place = Some(grant(self.put(request, now + self.ttl)));
         } else {
@@ -148,7 +173,7 @@ impl Store {
 
     /// Stores the claim or sets its expiry, and returns its fencing token.
     fn put(&mut self, request: &Request, expires: BootInstant) -> u64 {
-        let Request { client, mode, withdrawals, .. } = *request;
+        let Request { client, mode, withdrawals, chain, .. } = *request;
         if let Some(claim) = self.claims.iter_mut().find(|claim| claim.client == client) {
             claim.expires = expires;
             claim.withdrawals = claim.withdrawals.max(withdrawals);
@@ -156,7 +181,7 @@ impl Store {
         }
         self.last_fence += 1;
         let fence = self.last_fence;
-        self.claims.push(StoredClaim { client, mode, fence, withdrawals, expires });
+        self.claims.push(StoredClaim { client, mode, fence, chain, withdrawals, expires });
         fence
     }
 }

@@ -3,7 +3,7 @@
 use super::sale::Sale;
 use super::store::Kind;
 
-const KINDS: [Kind; 1] = [Kind::FifoWithChains];
+const KINDS: [Kind; 2] = [Kind::FifoWithChains, Kind::UnorderedWithChains];
 
 /// The grants per second of a local mutex.
 const LIMIT: f64 = 1000.0 / 3.0;

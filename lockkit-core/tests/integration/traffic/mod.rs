@@ -74,12 +74,16 @@ fn scenarios(api: Api) -> Vec<Scenario> {
     scenarios
 }
 
-fn check(api: Api) {
+fn sample(api: Api) -> Vec<Scenario> {
     let mut scenarios = scenarios(api);
     if std::env::var_os(ROUNDS_VARIABLE).is_none() {
         scenarios.retain(|each| SAMPLE.contains(&(each.kind, each.patience, each.clients)));
     }
-    check_scenarios(scenarios);
+    scenarios
+}
+
+fn check(api: Api) {
+    check_scenarios(sample(api));
 }
 
 fn check_scenarios(scenarios: Vec<Scenario>) {
@@ -224,6 +228,26 @@ fn check_cost(scenario: &Scenario, history: &History, reference: &History) -> Ve
 #[test]
 fn an_exclusive_key_is_used() {
     check_scenarios(scenarios(Api::Acquire(Mode::Exclusive)));
+}
+
+fn with_chains(scenarios: impl IntoIterator<Item = Scenario>) -> Vec<Scenario> {
+    let convert = |scenario: Scenario| match scenario.kind {
+        Kind::Unordered => Some(Scenario { kind: Kind::UnorderedWithChains, ..scenario }),
+        Kind::Fifo => Some(Scenario { kind: Kind::FifoWithChains, ..scenario }),
+        _ => None,
+    };
+    scenarios.into_iter().filter_map(convert).collect()
+}
+
+#[test]
+fn an_exclusive_key_is_used_in_chains() {
+    check_scenarios(with_chains(sample(Api::Acquire(Mode::Exclusive))));
+}
+
+#[test]
+fn chains_of_writers_let_the_readers_of_their_client_in() {
+    let scenarios = sample(Api::ReadersAndWriters).into_iter();
+    check_scenarios(with_chains(scenarios.filter(|scenario| scenario.clients == 1)));
 }
 
 /// With these times, equal pauses would let two clients take the key from each other for seconds.

@@ -14,8 +14,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Like Redis: the first attempt after a release wins.
+    /// The first attempt after a release wins.
     Unordered,
+    /// Like Redis: the store also keeps the claims that join the chain of their client.
+    UnorderedWithChains,
     /// Like SQL: a waiter also reads before it writes.
     ReadsFirst,
     /// Like Redis with `fair=true`: waiters queue in the store.
@@ -63,6 +65,8 @@ struct Entry {
     /// The fencing token of each claim that has joined the queue or been granted.
     fences: HashMap<Token, u64>,
     last_fence: u64,
+    /// The client whose chain the holders are.
+    chain: Option<Token>,
 }
 
 /// Whether claims in the `others` modes leave no room for one in `mode`.
@@ -162,9 +166,10 @@ impl Store {
         capabilities.stored_reentrancy = self.kind != Kind::ReadsFirst;
         adjust(&mut capabilities);
         capabilities.fair = self.kind.is_fifo();
-        capabilities.forms_chains = self.kind == Kind::FifoWithChains;
+        capabilities.forms_chains =
+            matches!(self.kind, Kind::FifoWithChains | Kind::UnorderedWithChains);
         let core = core_on_clock_of(self.clock.core(), capabilities, settings);
-        Arc::new(Client { core, store: Arc::clone(self) })
+        Arc::new(Client { core, store: Arc::clone(self), id: Token::new() })
     }
 
     /// The number of holders and waiters.
@@ -214,6 +219,7 @@ impl Store {
 #[derive(Debug)]
 struct Client {
     core: Core,
+    id: Token,
     store: Arc<Store>,
 }
 
@@ -230,6 +236,8 @@ impl DistributedLock for Client {
             expects_grant: false,
             place: Arc::default(),
             has_followed: false,
+            client: self.id,
+            has_joined: false,
         }
         .into_contender()
     }
@@ -244,6 +252,8 @@ struct ModelContender {
     /// The fencing token and the lease of a claim that waits in the store.
     place: Arc<Mutex<Option<(u64, Lease)>>>,
     has_followed: bool,
+    client: Token,
+    has_joined: bool,
 }
 
 impl ModelContender {
@@ -272,6 +282,13 @@ impl ModelContender {
     /// Returns the refusal, if the key is busy.
     fn check(&self, entry: &mut Entry, stage: Stage) -> Option<Attempt> {
         let token = self.claim.token;
+        if self.has_joined && entry.chain == Some(self.client) && !entry.holders.is_empty() {
+            entry.remove(token);
+            entry.holders.push(self.claim.clone());
+            *self.place.lock().unwrap() = Some((entry.fence(token), self.lease()));
+            let wake = Wake::never().behind(entry.predecessor(token));
+            return Some(Attempt::Busy { wake, holder: entry.holder(), free_in: None });
+        }
         if entry.is_held_by(token) || entry.admits(self.store.kind, &self.claim) {
             return None;
         }
@@ -309,15 +326,22 @@ impl ClaimOps for ModelContender {
             this.check(entry, stage).unwrap_or_else(|| {
                 entry.remove(this.claim.token);
                 entry.holders.push(this.claim.clone());
+                entry.chain = this.has_joined.then_some(this.client);
                 Attempt::Granted { fence: Some(entry.fence(this.claim.token)), lease }
             })
         };
-        Ok(match self.request(write).await {
+        let attempt = self.request(write).await;
+        self.has_joined = false;
+        Ok(match attempt {
             Attempt::Busy { wake, holder, free_in } if self.store.state().waiters_block_others => {
                 Attempt::Busy { wake: wake.blocking_others(), holder, free_in }
             }
             attempt => attempt,
         })
+    }
+
+    fn join_chain(&mut self) {
+        self.has_joined = true;
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {

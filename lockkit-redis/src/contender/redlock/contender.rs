@@ -454,7 +454,8 @@ impl ClaimOps for RedlockContender {
         let results = FanOut::retrying(&self.backend.instances, deadline, move |instance| {
             let state = Arc::clone(&state);
             let time = until.since(BootInstant::now()).max(Duration::from_millis(1));
-            let args = scripts::linger_args(&state.keys, state.token, time, Redisson::Off, None);
+            let args =
+                scripts::linger_args(&state.keys, state.token, time, Redisson::Off, None, None);
             let request = Request::script(&scripts::LINGER, &state.keys, args);
             let valid = valid[instance.index];
             async move {

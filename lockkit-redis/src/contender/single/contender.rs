@@ -28,10 +28,13 @@ use crate::client::replica_wait::Confirmation;
 use crate::client::request::{PlainClaim, Request, Response};
 use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::keys::Keys;
-use crate::format::reply::{self, AcquireReply};
+use crate::format::reply::{self, AcquireReply, Follower};
 use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::{self, millis};
 use crate::notify::Subscription;
+
+/// How often a lingering claim checks whether the others of its chain have left.
+const CHAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct SingleContender {
     backend: Arc<SinglePrimaryBackend>,
@@ -53,6 +56,14 @@ pub(crate) struct SingleContender {
     /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
     retired_tokens: Vec<Token>,
     attempted: bool,
+    /// Whether the next attempt joins the client's chain.
+    joins_chain: bool,
+    /// Whether the claim may be stored in that chain. An ordinary attempt would take it for the holder.
+    is_chained: bool,
+    /// Whether an unacknowledged request may still store it there.
+    join_in_doubt: bool,
+    /// The fencing token of a follower, and the send time of the attempt that has stored it.
+    place: Option<(u64, BootInstant)>,
 }
 
 impl SingleContender {
@@ -70,6 +81,10 @@ impl SingleContender {
             rollback_in_doubt: false,
             retired_tokens: Vec::new(),
             attempted: false,
+            joins_chain: false,
+            is_chained: false,
+            join_in_doubt: false,
+            place: None,
         }
     }
 
@@ -313,18 +328,36 @@ impl SingleContender {
             owner: self.claim.owner.as_ref().map_or("", |owner| owner.as_str()),
             label: self.claim.label.as_deref().unwrap_or_default(),
         };
-        let request = Request::script(&scripts::ACQUIRE, &self.keys, args.encode(&self.keys));
+        self.is_chained |= std::mem::take(&mut self.joins_chain);
+        self.place = None;
+        let args = if self.is_chained {
+            args.encode_in_chain(&self.keys, self.backend.chain_owner)
+        } else {
+            args.encode(&self.keys)
+        };
+        let request = Request::script(&scripts::ACQUIRE, &self.keys, args);
         let sender = if stage == Stage::Wait { Sender::Background } else { Sender::Caller };
         // The script may create a queue entry or a writer-intent marker.
         self.needs_full_release |= waits;
         let sent = BootInstant::now();
+        let was_in_doubt = self.join_in_doubt;
+        self.join_in_doubt = self.is_chained;
         let (response, confirmation) = self.call(sender, &request, deadline).await?;
-        let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &response.first())? {
+        self.join_in_doubt &= was_in_doubt || response.sent_twice;
+        let reply = response.first();
+        if let Some(Follower { fence, predecessor, holder }) = reply::follower(&reply)? {
+            self.place = Some((fence, sent));
+            let wake = wake.behind(Some(predecessor));
+            return Ok((Attempt::Busy { wake, holder, free_in: None }, confirmation));
+        }
+
+        let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &reply)? {
             AcquireReply::Granted { fence } => {
                 let fence = if fences { Some(fence) } else { None };
                 self.granted(fence, sent, BootInstant::now())
             }
             AcquireReply::Busy { holder, mut free_in } => {
+                self.is_chained = self.join_in_doubt;
                 // Without a foreign holder, Redisson's channels would only repeat lockkit's
                 // notifications, and wake the whole fair queue.
                 if let Some(subscription) = &mut self.subscription
@@ -366,7 +399,7 @@ impl SingleContender {
         Request::script(&scripts::RELEASE, &self.keys, args)
     }
 
-    /// Rolls back a grant that too few replicas confirmed. While they do not confirm, a rival's new
+    /// Rolls back a grant or a follower that too few replicas confirmed. While they do not confirm, a rival's new
     /// claim is about to be rolled back too, so it is no evidence of a holder.
     async fn require_replicas(
         &mut self,
@@ -374,11 +407,13 @@ impl SingleContender {
         deadline: Deadline,
     ) -> Result<Attempt> {
         let subject = match attempt {
-            Attempt::Busy { .. } => "the new claim of another caller",
+            Attempt::Busy { .. } if self.place.is_none() => "the new claim of another caller",
             _ => "the claim",
         };
         let Err(shortfall) = confirmation.check(subject) else { return Ok(attempt) };
-        if let Attempt::Busy { holder, .. } = &attempt {
+        if let Attempt::Busy { holder, .. } = &attempt
+            && self.place.take().is_none()
+        {
             // The fast path does not report the age, but the script of the next attempt does.
             let is_new = |holder: &Holder| {
                 holder.token.is_some()
@@ -415,6 +450,8 @@ impl SingleContender {
         self.rollback_in_doubt = false;
         self.needs_full_release = false;
         self.attempted = false;
+        self.is_chained = false;
+        self.join_in_doubt = false;
         Ok(())
     }
 
@@ -444,8 +481,9 @@ impl SingleContender {
     }
 
     fn schedule_fence_write(&self, fence: u64, granted: BootInstant) {
-        // On a server that evicts keys, the script has stored the fencing token.
-        if !self.backend.is_plain(&self.claim) || self.backend.client.is_known_to_evict() {
+        // In a chain, and on a server that evicts keys, the script has stored the fencing token.
+        let is_stored = self.is_chained || self.backend.client.is_known_to_evict();
+        if !self.backend.is_plain(&self.claim) || is_stored {
             return;
         }
         let write = FenceWrite {
@@ -455,6 +493,40 @@ impl SingleContender {
             fence,
         };
         self.backend.pending_token_writes.add(self.claim.token, write);
+    }
+
+    /// Sets the claim's expiry once the others of its chain have left. The engine is releasing or
+    /// withdrawing them.
+    async fn linger_after_chain(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Released> {
+        let end = BootInstant::now() + remaining;
+        loop {
+            let remaining = end.since(BootInstant::now());
+            let chain = Some(self.backend.chain_owner);
+            let args = scripts::linger_args(
+                &self.keys,
+                self.claim.token,
+                remaining,
+                self.backend.redisson,
+                self.fence,
+                chain,
+            );
+            let request = Request::script(&scripts::LINGER, &self.keys, args);
+            let (response, confirmation) =
+                self.call(Sender::Background, &request, deadline).await?;
+            if !response.values.first().is_some_and(reply::is_chain_in_use) {
+                return Ok(released(response, confirmation)?);
+            }
+            if deadline.remaining() <= CHAIN_POLL_INTERVAL {
+                return Err(Error::unavailable(
+                    "the client's other claims on the key have not been removed",
+                ));
+            }
+            tokio::time::sleep(CHAIN_POLL_INTERVAL).await;
+        }
     }
 
     /// Subscribes to release notifications until the claim is granted or released.
@@ -527,7 +599,7 @@ impl ClaimOps for SingleContender {
 
     async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let backend = Arc::clone(&self.backend);
-        if !backend.renews_in_batches(&self.claim) {
+        if self.is_chained || !backend.renews_in_batches(&self.claim) {
             return Box::pin(self.renew_individually(deadline)).await;
         }
 
@@ -557,11 +629,24 @@ impl ClaimOps for SingleContender {
 
     async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
         self.subscription = None;
+        self.place = None;
         let was_in_doubt = std::mem::replace(&mut self.rollback_in_doubt, true);
         let release = self.full_release(self.claim.token);
         let (response, _) = self.call(Sender::Background, &release, deadline).await?;
-        self.rollback_in_doubt = was_in_doubt || response.sent_twice;
+        self.rollback_in_doubt = was_in_doubt || response.sent_twice || self.join_in_doubt;
+        self.is_chained = false;
         reply::applied(&response.first()).map(drop)
+    }
+
+    fn join_chain(&mut self) {
+        self.joins_chain = true;
+    }
+
+    fn follow(&mut self) -> Option<(u64, Lease)> {
+        let (fence, sent) = self.place.take()?;
+        self.subscription = None;
+        self.fence = Some(fence);
+        Some((fence, Lease::new(sent, self.claim.ttl)))
     }
 
     async fn linger(
@@ -574,7 +659,10 @@ impl ClaimOps for SingleContender {
         let token = self.claim.token;
         let redisson = self.backend.redisson;
         self.backend.pending_token_writes.remove(token);
-        let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence);
+        if self.is_chained {
+            return Ok(Some(Box::pin(self.linger_after_chain(remaining, deadline)).await?));
+        }
+        let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence, None);
         if self.backend.client.topology.is_cluster() && self.backend.is_string(&self.claim) {
             // As in `renew_base_key`, a request with one key also works while the slot migrates.
             let keys = vec![self.keys.base().to_vec()];

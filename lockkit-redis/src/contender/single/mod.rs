@@ -16,7 +16,7 @@ mod renewal;
 use std::sync::Arc;
 
 use lockkit_core::support::{RenewalBatcher, rounded};
-use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
+use lockkit_core::{BootInstant, Claim, Core, Key, Mode, Token};
 
 use self::batch::Batchers;
 use self::clock::ServerClock;
@@ -44,6 +44,8 @@ pub(crate) struct SinglePrimaryBackend {
     notifier: Notifier,
     shard_notifiers: ShardNotifiers,
     clock: ServerClock,
+    /// The stored owner of this client's chains.
+    chain_owner: Token,
     /// For plain claims, if they are also [renewed in batches](Self::renews_in_batches).
     batchers: Option<Batchers>,
     renewals: RenewalBatcher<BatchRenewer>,
@@ -84,6 +86,7 @@ impl SinglePrimaryBackend {
             notifier,
             shard_notifiers,
             clock: ServerClock::default(),
+            chain_owner: Token::new(),
             pending_token_writes,
         }
     }

@@ -1,7 +1,7 @@
 -- Attempts to acquire a claim. Idempotent per token. The behaviour is FROZEN.
 -- ARGV: 1 channel, 2 token, 3 mode (x, s, p<limit>), 4 TTL (ms), 5 stage (try, wait), 6 fair (0,
 -- 1),
---       7 layout (string, hash), 8 owner or '', 9 label
+--       7 layout (string, hash, chain), 8 owner or '', 9 label
 -- Reply: {1, fencing token} if granted; {0, ms until free or -1, holder fields...} if busy;
 --        {-1, mode} if that mode is incompatible; {-2, type} if the key is not a lock
 local channel, token, mode, ttl = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])

@@ -9,6 +9,8 @@
 --           Any other string is a foreign lock, held through another library.
 --   hash    The claims of one exclusive owner: `o:<owner>` -> count, `f` -> fencing token,
 --           `t:<token>` -> `expires:fence:since:label`, `mode` -> `write`.
+--           Re-entries share one fencing token. Claims with different ones are a *chain* of one client, in
+--           which the lowest holds the key, and `f` is the highest.
 --           A hash without `t:` fields is a foreign lock, such as Redisson's.
 --   zset    Readers or permits: token -> expiry.
 --
@@ -152,8 +154,15 @@ local function describe(lock, exact)
     return { 'string', 'x', 1, lock.token, fence, lock.label, math.max(held, 0), ttl_left, waiting() }
   end
   local claim = oldest(lock, exact)
-  return { lock.kind, lock.mode, lock.live, claim.token, claim.fence, claim.label,
-    math.max(now - claim.since, 0), ttl_left, waiting() }
+  local followers = 0
+  for _, other in pairs(lock.claims or {}) do
+    if other.fence > claim.fence then
+      followers = followers + 1
+    end
+  end
+  local waiters = followers > 0 and followers + math.max(waiting(), 0) or waiting()
+  return { lock.kind, lock.mode, lock.live - followers, claim.token, claim.fence, claim.label,
+    math.max(now - claim.since, 0), ttl_left, waiters }
 end
 
 -- Makes a zset and its metadata expire with the last claim, or deletes both if no claim is left.

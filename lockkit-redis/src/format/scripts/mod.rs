@@ -39,7 +39,7 @@ macro_rules! scripts {
 
 scripts! {
     /// Attempts to acquire a claim.
-    ACQUIRE = "acquire_unused.lua" "common.lua" "request_notification.lua" "acquire.lua";
+    ACQUIRE = "acquire_unused.lua" "common.lua" "request_notification.lua" "join_chain.lua" "acquire.lua";
     /// Extends the lease of a claim.
     RENEW = "common.lua" "renew.lua";
     /// Extends the leases of many exclusive claims on one server.
@@ -97,6 +97,15 @@ impl AcquireArgs<'_> {
             Layout::Hash => "hash",
             Layout::String => "string",
         };
+        self.encode_as(layout, self.owner, keys)
+    }
+
+    /// For a plain claim that joins the chain whose owner is `chain`.
+    pub(crate) fn encode_in_chain(&self, keys: &Keys, chain: Token) -> Vec<Vec<u8>> {
+        self.encode_as("chain", &chain.to_string(), keys)
+    }
+
+    fn encode_as(&self, layout: &str, owner: &str, keys: &Keys) -> Vec<Vec<u8>> {
         vec![
             keys.channel(),
             self.token.to_string().into(),
@@ -105,7 +114,7 @@ impl AcquireArgs<'_> {
             if self.waits { "wait" } else { "try" }.into(),
             encode_flag(self.fair),
             layout.into(),
-            self.owner.into(),
+            owner.into(),
             self.label.into(),
         ]
     }
@@ -131,11 +140,21 @@ pub(crate) fn linger_args(
     remaining: Duration,
     redisson: Redisson,
     fence: Option<u64>,
+    chain: Option<Token>,
 ) -> Vec<Vec<u8>> {
     let [channel, sharded] = redisson.script_args(keys);
     let fence = fence.map_or_default(|fence| fence.to_string());
     let remaining = millis(remaining).to_string();
-    vec![token.to_string().into(), remaining.into(), channel, sharded, fence.into(), keys.channel()]
+    let chain = chain.map_or_default(|owner| owner.to_string());
+    vec![
+        token.to_string().into(),
+        remaining.into(),
+        channel,
+        sharded,
+        fence.into(),
+        keys.channel(),
+        chain.into(),
+    ]
 }
 
 /// The arguments of [`RESUME`], which moves the claim `from` to the token `to`. The mode, TTL and

@@ -205,10 +205,12 @@ local function restore(lock)
     local number = first.fence > 0 and ':f:' .. digits(first.fence) or ':s:' .. digits(first.since)
     redis.call('SET', lock.base, first.token .. number .. ':' .. first.label, 'PX', digits(expires - now))
   elseif first.key_type == 'hash' then
-    redis.call('HSET', lock.base, 'o:' .. first.owner, #claims, 'f', digits(first.fence), 'mode', 'write')
+    local last_fence = 0
     for _, claim in ipairs(claims) do
+      last_fence = math.max(last_fence, claim.fence)
       redis.call('HSET', lock.base, 't:' .. claim.token, digits(claim.expires) .. ':' .. metadata(claim))
     end
+    redis.call('HSET', lock.base, 'o:' .. first.owner, #claims, 'f', digits(last_fence), 'mode', 'write')
   else
     local last_fence = tonumber(redis.call('HGET', lock.info, 'last') or 0)
     redis.call('DEL', lock.info)
@@ -233,8 +235,14 @@ local function describe(claims)
       first = claim
     end
   end
-  return { first.key_type, first.mode, #claims, first.token, first.fence, first.label,
-    math.max(now - first.since, 0), last_expiry(claims) - now, -1 }
+  local followers = 0
+  for _, claim in ipairs(claims) do
+    if claim.key_type == 'hash' and claim.owner == first.owner and claim.fence > first.fence then
+      followers = followers + 1
+    end
+  end
+  return { first.key_type, first.mode, #claims - followers, first.token, first.fence, first.label,
+    math.max(now - first.since, 0), last_expiry(claims) - now, followers > 0 and followers or -1 }
 end
 
 -- The entry points. All but `renew_batch` concern one lock.

@@ -6,7 +6,7 @@ local channel, token = ARGV[1], ARGV[2]
 local lock = read_lock()
 -- Redisson waits only for a hash. It fails on the other types.
 local notify_redisson = watch_for_redisson(lock.kind == 'hash' and ARGV[4], ARGV[6])
-local freed, waiter_removed = 0, false
+local freed, waiter_removed, is_passed_on = 0, false, false
 if lock.kind == 'string' and lock.token == token then
   redis.call('DEL', base)
   freed = 1
@@ -19,7 +19,12 @@ elseif lock.kind == 'hash' then
     else
       redis.call('HDEL', base, 't:' .. token)
       redis.call('HINCRBY', base, 'o:' .. lock.owner, -1)
+      local released = lock.claims[token]
       lock.claims[token] = nil
+      -- A chain keeps the key, so waiters have nothing to gain unless it now expires earlier.
+      for _, claim in pairs(lock.claims) do
+        is_passed_on = is_passed_on or (claim.fence ~= released.fence and claim.expires >= released.expires)
+      end
       update_hash_expiry(lock.claims)
     end
   end
@@ -47,7 +52,7 @@ if redis.call('EXISTS', queue) == 1 then
     end
   end
 end
-if freed == 1 or waiter_removed then
+if (freed == 1 and not is_passed_on) or waiter_removed then
   wake(channel)
 end
 notify_redisson()

@@ -18,7 +18,7 @@ macro_rules! with_common {
 }
 
 pub(crate) const SCRIPTS: [(&str, &str); 9] = [
-    ("acquire", with_common!("request_notification", "acquire")),
+    ("acquire", with_common!("request_notification", "join_chain", "acquire")),
     ("renew", with_common!("renew")),
     ("release_plain", include_str!("../../../src/format/scripts/release_plain.lua")),
     ("release", with_common!("redisson", "release")),

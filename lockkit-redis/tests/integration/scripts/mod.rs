@@ -2,6 +2,7 @@
 //! server.
 
 mod admin;
+mod chains;
 mod cost;
 mod fixture;
 mod foreign;

@@ -1,10 +1,110 @@
 //! The waiters that are stored directly behind another claim of their client, in a
 //! [chain](crate::machine::queue::chain).
+//!
+//! On a FIFO store, any [place](super::places) can be one. Elsewhere the client stores followers on purpose:
+//!
+//! - **A chain begins with a clean release**, if several callers wait and holds are short. Their attempts
+//!   *join*: the first gets the key, and the store keeps the others behind it.
+//! - **It has enough followers for two round trips**, so that the next one is stored in time. It ends with
+//!   the client's [time slice](crate::machine::queue::time_slice).
+//! - **A follower either starts or is withdrawn**, because it keeps other clients out. All are withdrawn if
+//!   the holder does not end cleanly, or takes much longer than expected, or none of them is next.
+
+use std::time::Duration;
 
 use super::{Context, Waiters};
+use crate::machine::NEVER;
+use crate::machine::queue::chain::MAX_CHAIN;
+use crate::machine::queue::waiter::{Waiter, WaiterState};
 use crate::machine::queue::{ClaimId, Link};
+use crate::types::{BootInstant, Mode};
+
+/// Longer holds would gain less than a tenth from a chain.
+const MAX_HOLD_ROUND_TRIPS: u32 = 10;
+
+/// How far ahead followers are stored.
+const LEAD_ROUND_TRIPS: u32 = 2;
+
+/// How long a follower waits at most. That covers the lead and two of the longest holds.
+const MAX_WAIT_ROUND_TRIPS: u32 = 24;
+
+/// The lower bound of that time, which allows for scheduling delays.
+const MIN_MAX_WAIT: Duration = Duration::from_millis(250);
+
+impl<T> Context<'_, T> {
+    /// How many waiters may have joined the client's chain, on a store without a queue.
+    pub(super) fn chain_room(&self) -> usize {
+        let is_holding = self.own.has_whole_key();
+        let has_key = is_holding || self.own.is_releasing_for(Mode::Exclusive);
+        let remaining = self.slice.remaining();
+        let is_worthwhile = self.hold_time <= self.round_trip * MAX_HOLD_ROUND_TRIPS;
+        if !self.chain.is_open() || !has_key || !is_worthwhile || remaining.is_zero() {
+            return 0;
+        }
+        let ahead = self.holds_in(self.round_trip * LEAD_ROUND_TRIPS) + 1;
+        ahead.min(self.holds_in(remaining) - usize::from(is_holding)).min(MAX_CHAIN)
+    }
+
+    /// When a follower has waited too long.
+    pub(super) fn follower_deadline(&self, waiter: &Waiter<T>) -> BootInstant {
+        match waiter.state {
+            WaiterState::HasTurn { since } if waiter.is_follower => {
+                since + MIN_MAX_WAIT.max(self.round_trip * MAX_WAIT_ROUND_TRIPS)
+            }
+            _ => NEVER,
+        }
+    }
+}
 
 impl<T: Clone> Waiters<T> {
+    /// Whether the attempt of `waiter` should join the client's chain.
+    pub(super) fn joins_chain(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> bool {
+        let has_company = self.turns.len() > 1 || (cx.own.has_whole_key() && cx.chain_room() > 0);
+        !self.is_fifo && waiter.can_follow && waiter.has_turn() && has_company
+    }
+
+    /// Records that a store without a queue has placed a waiter behind a claim of this client.
+    pub(crate) fn on_joined(&mut self, now: BootInstant, id: ClaimId) {
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        waiter.attempt = None;
+        if waiter.withdraw_at.is_some() {
+            return;
+        }
+        self.followers.insert(id);
+        waiter.is_follower = true;
+        waiter.due = NEVER;
+        waiter.out_of_turn_at = NEVER;
+        if !waiter.has_turn() {
+            self.move_to(id, WaiterState::HasTurn { since: now });
+        }
+    }
+
+    /// Withdraws the followers on a store without a queue, unless they can expect to start.
+    pub(super) fn withdraw_stranded(&mut self, cx: &mut Context<'_, T>) {
+        if self.followers.is_empty() {
+            return;
+        }
+        let mut followers = self.followers.iter().filter_map(|id| self.by_id.get(id));
+        if followers.any(|each| cx.now >= cx.follower_deadline(each)) || self.is_chain_idle(cx) {
+            cx.chain.close();
+        }
+        while !cx.chain.is_open()
+            && let Some(id) = self.followers.pop_first()
+        {
+            self.withdraw(cx, id);
+        }
+    }
+
+    /// Whether nothing is under way that could lead to the start of a follower.
+    fn is_chain_idle(&self, cx: &Context<'_, T>) -> bool {
+        let may_start = |waiter: &Waiter<T>| {
+            waiter.attempt.is_some()
+                || waiter.link.is_some_and(|link| cx.chain.admits(cx.now, link))
+        };
+        let mut turns = self.turns.iter().filter_map(|turn| self.by_id.get(&turn.id));
+        cx.own.count() == 0 && !turns.any(|waiter| may_start(waiter))
+    }
+
     /// Wakes the waiter behind the claim with this `fence`, if there is one.
     pub(crate) fn wake_follower(&self, cx: &mut Context<'_, T>, fence: u64) {
         let mut waiters = self.turns.iter().filter_map(|turn| self.by_id.get(&turn.id));

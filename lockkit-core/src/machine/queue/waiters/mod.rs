@@ -29,7 +29,7 @@ pub(super) struct Context<'a, T> {
     pub(super) now: BootInstant,
     pub(super) own: &'a OwnClaims<T>,
     pub(super) slice: &'a mut TimeSlice,
-    pub(super) chain: &'a Chain,
+    pub(super) chain: &'a mut Chain,
     pub(super) round_trip: Duration,
     pub(super) hold_time: Duration,
     pub(super) woken: &'a mut Vec<T>,
@@ -71,6 +71,8 @@ pub(super) struct Waiters<T> {
     deadlines: BTreeSet<(BootInstant, ClaimId)>,
     /// The waiters in [`WaiterState::HasTurn`].
     turns: BTreeSet<Turn>,
+    /// Those of them that a store without a queue keeps in a chain.
+    followers: BTreeSet<ClaimId>,
     places: Places,
     /// Limits the turns after a refusal, until grants or releases show that there is room again.
     max_turns: usize,
@@ -88,6 +90,7 @@ impl<T: Clone> Waiters<T> {
             queued: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             turns: BTreeSet::new(),
+            followers: BTreeSet::new(),
             places: Places::new(now),
             max_turns: usize::MAX,
             history: HolderHistory::new(now),
@@ -153,6 +156,7 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn leave(&mut self, cx: &Context<'_, T>, id: ClaimId, is_granted: bool) {
+        self.followers.remove(&id);
         if let Some(waiter) = self.remove(id) {
             self.overload.on_end_of_turn(cx.now, waiter.state);
             self.record_wait(cx, &waiter, is_granted);
@@ -287,8 +291,11 @@ impl<T: Clone> Waiters<T> {
             self.end_check(cx, id);
         } else if !was_early {
             self.max_turns = 1;
-            while let Some(&second) = self.turns.iter().nth(1) {
-                self.move_to(second.id, WaiterState::Queued);
+            let later: Vec<_> = self.turns.iter().skip(1).map(|turn| turn.id).collect();
+            for id in later {
+                if self.by_id.get(&id).is_some_and(|waiter| !waiter.is_follower) {
+                    self.move_to(id, WaiterState::Queued);
+                }
             }
         }
     }
@@ -337,6 +344,7 @@ impl<T: Clone> Waiters<T> {
         for id in self.turns.iter().map(|turn| turn.id).chain(oldest) {
             if let Some(waiter) = self.by_id.get_mut(&id)
                 && !waiter.is_notified
+                && !waiter.is_follower
                 && cx.own.room(waiter.mode) > 0
             {
                 waiter.notify(cx.now);

@@ -191,10 +191,11 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    fn withdraw(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
+    pub(super) fn withdraw(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
         if let Some(waiter) = self.move_to(id, WaiterState::Queued) {
             waiter.withdraw_at = Some(cx.now);
             waiter.link = None;
+            waiter.is_follower = false;
             cx.woken.push(waiter.handle.clone());
         }
     }

@@ -6,7 +6,8 @@
 //!
 //! As many waiters have a turn as can hold the key together. After a refusal only one has, so a
 //! hand-over costs one attempt per client. A grant lets the others follow. On a FIFO store, the number
-//! of turns is that of the [places](super::places) instead.
+//! of turns is that of the [places](super::places) instead, and in a chain, that of its
+//! [followers](super::followers).
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ impl<T: Clone> Waiters<T> {
         let stalls_at = match waiter.attempt {
             _ if waiter.withdraw_at.is_some() => NEVER,
             Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
-            _ => self.places.alarm_for(id),
+            _ => self.places.alarm_for(id).min(cx.follower_deadline(waiter)),
         };
         // A first attempt that expects a free key would cost a follower another round trip.
         let is_behind_own = if self.is_fifo {
@@ -61,9 +62,16 @@ impl<T: Clone> Waiters<T> {
         } else {
             !has_room
         };
+        let action = if waiter.withdraw_at.is_some() {
+            Action::Withdraw
+        } else if self.joins_chain(cx, waiter) {
+            Action::Join
+        } else {
+            Action::Attempt
+        };
         Some(NextAttempt {
             at: waiter.next_attempt_at(pause_end),
-            action: if waiter.withdraw_at.is_some() { Action::Withdraw } else { Action::Attempt },
+            action,
             prospect,
             is_blocked: waiter.state == WaiterState::Queued || is_behind_own,
             overlap: None,
@@ -77,6 +85,7 @@ impl<T: Clone> Waiters<T> {
         let is_due = waiter.has_turn() && waiter.attempt.is_none() && waiter.due <= cx.now;
         if is_due
             && !self.is_fifo
+            && !waiter.is_follower
             && !self.is_harmless(cx, waiter)
             && !self.overload.will_stay(cx.now, waiter, cx.attempt_time())
             && self.first_able(cx).is_some()
@@ -96,10 +105,12 @@ impl<T: Clone> Waiters<T> {
         if self.is_fifo {
             self.adjust_places(cx);
         } else {
+            self.withdraw_stranded(cx);
             // The client's own release wakes the next waiter, so it only polls in case the lock is lost.
             let can_rest = cx.own.has_whole_key() && !self.waits_in_session;
-            let due = if can_rest { cx.now + DEFAULT_POLL_MIN } else { cx.now };
-            while let Some(id) = self.next_compatible(cx) {
+            while let Some((id, can_follow)) = self.next_compatible(cx) {
+                let rests = can_rest && !(can_follow && cx.chain_room() > 0);
+                let due = if rests { cx.now + DEFAULT_POLL_MIN } else { cx.now };
                 self.give_turn(cx, id, due);
             }
         }
@@ -125,14 +136,20 @@ impl<T: Clone> Waiters<T> {
         Some(self.by_id.get(&self.turns.last()?.id)?.mode)
     }
 
-    /// The next waiter, if it can hold the key together with those that have a turn.
-    fn next_compatible(&self, cx: &Context<'_, T>) -> Option<ClaimId> {
-        let group = self.last_mode();
-        if group.is_some_and(|mode| self.turns.len() >= cx.own.room(mode).min(self.max_turns)) {
-            return None;
+    /// The next waiter and whether it can follow, if it can hold the key together with those that have a
+    /// turn, or in a chain with them.
+    fn next_compatible(&self, cx: &Context<'_, T>) -> Option<(ClaimId, bool)> {
+        let last = self.turns.last().and_then(|turn| self.by_id.get(&turn.id));
+        if let Some(last) = last {
+            let room = if last.can_follow { cx.chain_room() } else { cx.own.room(last.mode) };
+            if self.turns.len() >= room.min(self.max_turns) {
+                return None;
+            }
         }
-        let (id, waiter) = self.next_waiter(cx)?;
-        if group.is_none_or(|mode| mode == waiter.mode) { Some(id) } else { None }
+        let (id, next) = self.next_waiter(cx)?;
+        let fits =
+            last.is_none_or(|last| last.mode == next.mode && last.can_follow == next.can_follow);
+        fits.then_some((id, next.can_follow))
     }
 
     /// The queued waiter that gets the next turn.
