@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::eventually;
+use conformance_tests::faulty::{Fault, Faulty, Op};
 use conformance_tests::servers::Redis;
-use conformance_tests::{Fault, Faulty, Op, eventually};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lockkit_core::{
     Acquire, Attempt, Claim, Contender, Deadline, DistributedLock, Guard, Key, LockExt, Mode,
@@ -54,7 +55,7 @@ async fn check_life_cycle(server: &Redis, between: impl AsyncFn()) {
     let mut last_fence = None;
     for (index, mut claim) in chain(&lock).await.into_iter().enumerate() {
         between().await;
-        let holder = rival.inspect(KEY).await.unwrap().unwrap();
+        let holder = rival.inspect(KEY).await.unwrap().expect("the key is free");
         assert_eq!((holder.token, holder.holders), (Some(claim.claim().token), 1));
         assert_eq!(holder.waiting.unwrap_or(0), 2 - index);
         assert!(holder.fence > last_fence);
@@ -135,8 +136,9 @@ async fn a_follower_needs_the_same_replicas_as_a_grant() {
     replica.process().stop().unwrap();
     let mut unconfirmed = contend(&lock);
     let result = join(&mut unconfirmed).await;
-    assert!(result.is_err() && unconfirmed.follow().is_none(), "not rolled back: {result:?}");
-    assert_eq!(lock.inspect(KEY).await.unwrap().unwrap().waiting, Some(2));
+    let waiting = lock.inspect(KEY).await.unwrap().unwrap().waiting;
+    assert!(result.is_err() && waiting == Some(2), "not rolled back: {result:?}");
+    assert!(unconfirmed.follow().is_none());
     replica.process().resume().unwrap();
 }
 

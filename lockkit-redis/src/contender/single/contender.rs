@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 
 use super::SinglePrimaryBackend;
 use super::batch::{Applied, PlainBatch};
+use super::chain::Membership;
 use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
 use crate::client::replica_wait::Confirmation;
@@ -56,14 +57,7 @@ pub(crate) struct SingleContender {
     /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
     retired_tokens: Vec<Token>,
     attempted: bool,
-    /// Whether the next attempt joins the client's chain.
-    joins_chain: bool,
-    /// Whether the claim may be stored in that chain. An ordinary attempt would take it for the holder.
-    is_chained: bool,
-    /// Whether an unacknowledged request may still store it there.
-    join_in_doubt: bool,
-    /// The fencing token of a follower, and the send time of the attempt that has stored it.
-    place: Option<(u64, BootInstant)>,
+    chain: Membership,
 }
 
 impl SingleContender {
@@ -81,10 +75,7 @@ impl SingleContender {
             rollback_in_doubt: false,
             retired_tokens: Vec::new(),
             attempted: false,
-            joins_chain: false,
-            is_chained: false,
-            join_in_doubt: false,
-            place: None,
+            chain: Membership::default(),
         }
     }
 
@@ -328,9 +319,7 @@ impl SingleContender {
             owner: self.claim.owner.as_ref().map_or("", |owner| owner.as_str()),
             label: self.claim.label.as_deref().unwrap_or_default(),
         };
-        self.is_chained |= std::mem::take(&mut self.joins_chain);
-        self.place = None;
-        let args = if self.is_chained {
+        let args = if self.chain.begin_attempt() {
             args.encode_in_chain(&self.keys, self.backend.chain_owner)
         } else {
             args.encode(&self.keys)
@@ -340,13 +329,11 @@ impl SingleContender {
         // The script may create a queue entry or a writer-intent marker.
         self.needs_full_release |= waits;
         let sent = BootInstant::now();
-        let was_in_doubt = self.join_in_doubt;
-        self.join_in_doubt = self.is_chained;
         let (response, confirmation) = self.call(sender, &request, deadline).await?;
-        self.join_in_doubt &= was_in_doubt || response.sent_twice;
+        self.chain.on_response(response.sent_twice);
         let reply = response.first();
         if let Some(Follower { fence, predecessor, holder }) = reply::follower(&reply)? {
-            self.place = Some((fence, sent));
+            self.chain.place = Some((fence, sent));
             let wake = wake.behind(Some(predecessor));
             return Ok((Attempt::Busy { wake, holder, free_in: None }, confirmation));
         }
@@ -357,7 +344,7 @@ impl SingleContender {
                 self.granted(fence, sent, BootInstant::now())
             }
             AcquireReply::Busy { holder, mut free_in } => {
-                self.is_chained = self.join_in_doubt;
+                self.chain.on_absence();
                 // Without a foreign holder, Redisson's channels would only repeat lockkit's
                 // notifications, and wake the whole fair queue.
                 if let Some(subscription) = &mut self.subscription
@@ -407,12 +394,12 @@ impl SingleContender {
         deadline: Deadline,
     ) -> Result<Attempt> {
         let subject = match attempt {
-            Attempt::Busy { .. } if self.place.is_none() => "the new claim of another caller",
+            Attempt::Busy { .. } if self.chain.place.is_none() => "the new claim of another caller",
             _ => "the claim",
         };
         let Err(shortfall) = confirmation.check(subject) else { return Ok(attempt) };
         if let Attempt::Busy { holder, .. } = &attempt
-            && self.place.take().is_none()
+            && self.chain.place.take().is_none()
         {
             // The fast path does not report the age, but the script of the next attempt does.
             let is_new = |holder: &Holder| {
@@ -450,8 +437,7 @@ impl SingleContender {
         self.rollback_in_doubt = false;
         self.needs_full_release = false;
         self.attempted = false;
-        self.is_chained = false;
-        self.join_in_doubt = false;
+        self.chain = Membership::default();
         Ok(())
     }
 
@@ -482,7 +468,7 @@ impl SingleContender {
 
     fn schedule_fence_write(&self, fence: u64, granted: BootInstant) {
         // In a chain, and on a server that evicts keys, the script has stored the fencing token.
-        let is_stored = self.is_chained || self.backend.client.is_known_to_evict();
+        let is_stored = self.chain.may_be_stored() || self.backend.client.is_known_to_evict();
         if !self.backend.is_plain(&self.claim) || is_stored {
             return;
         }
@@ -599,7 +585,7 @@ impl ClaimOps for SingleContender {
 
     async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let backend = Arc::clone(&self.backend);
-        if self.is_chained || !backend.renews_in_batches(&self.claim) {
+        if self.chain.may_be_stored() || !backend.renews_in_batches(&self.claim) {
             return Box::pin(self.renew_individually(deadline)).await;
         }
 
@@ -629,21 +615,20 @@ impl ClaimOps for SingleContender {
 
     async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
         self.subscription = None;
-        self.place = None;
         let was_in_doubt = std::mem::replace(&mut self.rollback_in_doubt, true);
         let release = self.full_release(self.claim.token);
         let (response, _) = self.call(Sender::Background, &release, deadline).await?;
-        self.rollback_in_doubt = was_in_doubt || response.sent_twice || self.join_in_doubt;
-        self.is_chained = false;
+        self.rollback_in_doubt = was_in_doubt || response.sent_twice || self.chain.is_in_doubt();
+        self.chain.on_absence();
         reply::applied(&response.first()).map(drop)
     }
 
     fn join_chain(&mut self) {
-        self.joins_chain = true;
+        self.chain.is_requested = true;
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {
-        let (fence, sent) = self.place.take()?;
+        let (fence, sent) = self.chain.place.take()?;
         self.subscription = None;
         self.fence = Some(fence);
         Some((fence, Lease::new(sent, self.claim.ttl)))
@@ -659,7 +644,7 @@ impl ClaimOps for SingleContender {
         let token = self.claim.token;
         let redisson = self.backend.redisson;
         self.backend.pending_token_writes.remove(token);
-        if self.is_chained {
+        if self.chain.may_be_stored() {
             return Ok(Some(Box::pin(self.linger_after_chain(remaining, deadline)).await?));
         }
         let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence, None);

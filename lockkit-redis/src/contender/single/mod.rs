@@ -8,6 +8,7 @@
 //! write, and would leave a key behind for every name.
 
 mod batch;
+mod chain;
 mod clock;
 pub(crate) mod contender;
 pub(crate) mod pending_token_writes;
