@@ -128,8 +128,8 @@ fn capabilities(names: Option<Names>) -> Capabilities {
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;
     // Raw names can nest, so different keys can be claims on one lock.
-    capabilities.forms_chains = true;
     capabilities.forms_batches = names != Some(Names::Raw);
+    capabilities.forms_chains = true;
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
     capabilities.shared = true;

@@ -1,6 +1,7 @@
 //! Passing a released lock to the next waiter (a hand-over): how many acquire attempts that takes,
 //! and the order in which waiters acquire.
 
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -45,13 +46,19 @@ fn spawn_waiters(
         .collect()
 }
 
+/// The number of claims that have an attempt among the `requests`.
+fn count_claims<'a>(requests: impl IntoIterator<Item = &'a LogEntry>) -> usize {
+    let attempts = requests.into_iter().filter(|request| matches!(request.op, Op::Attempt(_)));
+    attempts.map(|request| request.token).collect::<HashSet<_>>().len()
+}
+
 async fn wait_for_waiters(client: &Faulty, n: usize) {
-    // With a fair store, waiters queue in the store, so count the first acquire attempts sent. With
-    // other stores, they queue in the client. Check the length of that queue, because a task whose
-    // first attempt is still in flight has not joined it yet.
+    // With a fair store, waiters queue in the store until their client is backlogged, so count those that
+    // have sent an attempt too. With other stores, they queue in the client. A task whose first attempt
+    // is still in flight has not joined that queue yet.
     let waiting = || {
         if client.core().capabilities().fair {
-            client.count(Op::Attempt(Stage::First)) >= n
+            count_claims(&client.log()) + client.core().waiting() >= n
         } else {
             client.core().waiting() == n
         }
@@ -62,8 +69,8 @@ async fn wait_for_waiters(client: &Faulty, n: usize) {
 /// Waits until the store has responded to the first acquire attempts of `n` waiters, which
 /// determines their queue positions.
 async fn wait_until_queued_in_store(client: &Faulty, n: usize) {
-    let completed = |e: &&LogEntry| e.op == Op::Attempt(Stage::First) && e.outcome != Outcome::Open;
-    let queued = client.logged(|log| log.iter().filter(completed).count() >= n);
+    let completed = |request: &&LogEntry| request.outcome != Outcome::Open;
+    let queued = client.logged(|log| count_claims(log.iter().filter(completed)) >= n);
     within(WAIT_LIMIT, "the store queues the waiter", queued).await;
 }
 
@@ -148,7 +155,7 @@ async fn fifo_across_clients(t: Test) {
     let mut tasks = Vec::new();
     for n in 0..12 {
         let client = &clients[n % 3];
-        let before = client.count(Op::Attempt(Stage::First));
+        let before = count_claims(&client.log());
         let acquire = client.acquire(t.request(&key));
         let order = Arc::clone(&order);
         tasks.push(tokio::spawn(async move {

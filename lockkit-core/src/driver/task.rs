@@ -13,7 +13,7 @@ use crate::machine::{Input, Operation, Status};
 use crate::types::BootInstant;
 
 enum Step {
-    Send(PendingRequest),
+    Send { request: PendingRequest, new_receiver: Option<Wake> },
     Listen { new_receiver: Option<Wake>, turn: Option<Arc<Turn>> },
     Exit,
 }
@@ -38,11 +38,13 @@ pub(super) async fn run(live: Arc<LiveClaim>) {
         let owner_acquired = live.client.owners.acquired.notified();
         live.reenter_if_owner_holds();
         match live.update(|state, now| live.next_step(state, now)) {
-            Step::Send(PendingRequest { operation, timeout, future }) => {
+            Step::Send { request: PendingRequest { operation, timeout, future }, new_receiver } => {
                 // A claim that cannot follow goes on waiting for its notification.
-                if operation != Operation::Follow {
-                    receiver = Wake::never();
-                }
+                receiver = if operation == Operation::Follow {
+                    new_receiver.unwrap_or(receiver)
+                } else {
+                    Wake::never()
+                };
                 live.complete(operation, future.finish(timeout).await, |_, _| ());
             }
             Step::Listen { new_receiver, turn } => {
@@ -77,7 +79,7 @@ impl LiveClaim {
         let handed_off = state.parked.take_if(|_| state.handoff_at.is_none());
         let new_receiver = state.notifications.take();
         if let Some(request) = handed_off.or_else(|| self.take_request(state, now)) {
-            Step::Send(request)
+            Step::Send { request, new_receiver }
         } else if state.task_listens() {
             let turn = state.queued.as_ref().and_then(|slot| slot.turn.clone());
             Step::Listen { new_receiver, turn }

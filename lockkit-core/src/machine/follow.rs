@@ -12,6 +12,8 @@ pub(super) struct ChainState {
     /// Whether the latest attempt was an [`Action::Join`].
     pub(super) has_joined: bool,
     pub(super) has_followed: bool,
+    /// Whether a guard has released the claim, with nothing that keeps it in the store.
+    pub(super) is_clean: bool,
 }
 
 impl ChainState {
@@ -57,9 +59,7 @@ impl Machine {
 
     /// The claim's fencing token, if its guard has released it and nothing keeps it in the store.
     pub(super) fn clean_release(&self) -> Option<u64> {
-        let Phase::Releasing(releasing) = &self.phase else { return None };
-        let is_clean = releasing.follows_hold() && matches!(self.role(), Role::Releasing(_));
-        if is_clean && self.options.can_follow() { self.chain.fence } else { None }
+        if self.chain.is_clean && self.options.can_follow() { self.chain.fence } else { None }
     }
 
     /// Whether the guard has released the claim, but it stays in the store.

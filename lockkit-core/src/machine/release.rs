@@ -44,11 +44,6 @@ pub(super) enum Failure {
 }
 
 impl Releasing {
-    /// Whether a guard has asked for the release, rather than a loss or a failed acquire.
-    pub(super) fn follows_hold(&self) -> bool {
-        self.held.is_some()
-    }
-
     pub(super) fn has_failed(&self) -> bool {
         self.last_error.is_some()
     }
@@ -126,6 +121,7 @@ impl Machine {
             held.min_hold_end = now;
         }
         held.min_hold_end = held.min_hold_end.max(held.keep_until);
+        self.chain.is_clean = held.min_hold_end <= now;
         if !used && now >= self.acquire_deadline {
             // The caller has timed out while it was acquiring further keys.
             self.report = Some(Report::GaveUp { was_dropped: false });

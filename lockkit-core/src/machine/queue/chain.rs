@@ -47,7 +47,9 @@ impl Link {
 
 #[derive(Debug, Default)]
 pub(super) struct Chain {
-    /// The fencing token of the client's latest holder, if that has been released cleanly.
+    /// The fencing token of the client's latest holder.
+    latest: Option<u64>,
+    /// The same, once that holder has been released cleanly.
     released: Option<u64>,
     /// When the latest holder was released, cleanly or not.
     released_at: Option<BootInstant>,
@@ -69,14 +71,18 @@ impl Chain {
         self.is_open
     }
 
-    pub(super) fn on_grant(&mut self, has_joined: bool) {
+    pub(super) fn on_grant(&mut self, fence: Option<u64>, has_joined: bool) {
+        self.latest = fence;
         self.released = None;
         self.is_open = has_joined;
     }
 
+    /// An earlier holder has been released by force, so the tokens of its followers are too low.
     pub(super) fn on_clean_release(&mut self, fence: u64) {
-        self.released = Some(fence);
-        self.is_open = true;
+        if self.latest == Some(fence) {
+            self.released = Some(fence);
+            self.is_open = true;
+        }
     }
 
     /// Records a release, and returns the time since the previous one.

@@ -43,7 +43,7 @@ use self::time_slice::TimeSlice;
 pub(super) use self::time_slice::Usage;
 use self::waiter::Waiter;
 use self::waiters::{Context, Waiters};
-use super::{Input, Machine, Options, Status};
+use super::{Input, Machine, Operation, Options, Status};
 use crate::types::{BootInstant, Error};
 
 /// A hand-over between two tasks takes about this long, even if they do no work.
@@ -259,7 +259,7 @@ impl<T: Clone> KeyQueue<T> {
         if let Some(since) = machine.attempt_sent().or(machine.history.queued_since) {
             waiters.health.on_pending_attempt(since);
         }
-        if machine.attempt_sent().is_some() {
+        if machine.in_flight.is_some_and(|request| request.operation != Operation::Follow) {
             waiters.on_pending_attempt(&cx, id, options);
         }
         waiters.postpone_needless_reentry(&cx, id, options);
@@ -298,7 +298,7 @@ impl<T: Clone> KeyQueue<T> {
         if let Some(fence) = released {
             self.chain.on_clean_release(fence);
         } else if role == Role::Holding {
-            self.chain.on_grant(machine.joins_chain());
+            self.chain.on_grant(machine.chain.fence, machine.joins_chain());
         }
 
         let Some((waiters, mut cx)) = self.waiters(now) else { return };

@@ -7,7 +7,7 @@
 //! An attempt that could count or succeed because it is early waits for the response instead. That wait is
 //! limited if the release fails, because it may have taken effect.
 //!
-//! Passing the lock on without the store would be faster, but each holder needs its own fencing token.
+//! A claim that is already stored behind the released one needs no attempt. See [`chain`](super::chain).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -82,6 +82,11 @@ impl Pace {
         self.rest_end.min(self.check_at)
     }
 
+    /// Makes sure that a new waiter does not time out on the evidence of an earlier check.
+    pub(super) fn on_arrival(&mut self, now: BootInstant, deadline: BootInstant) {
+        self.check_at = self.check_at.min(now + deadline.since(now) / 2);
+    }
+
     pub(super) fn on_check(&mut self, now: BootInstant, demand: Demand) {
         self.check_at = now + (demand.patience / 2).min(demand.grant_time.max(DEFAULT_POLL_MAX));
     }

@@ -15,6 +15,8 @@ pub(super) struct ChainLog {
     pub(super) wiped_at: Option<BootInstant>,
     /// The processes that have had evidence of a lost claim, and when.
     pub(super) losses: Vec<(usize, BootInstant)>,
+    /// The process and the fencing token of each holder.
+    grants: Vec<(usize, Option<u64>)>,
     /// The fencing token of the latest exclusive holder.
     last_fence: Option<u64>,
 }
@@ -56,6 +58,11 @@ impl Client {
         );
         assert!(world.now < sent + TTL / 3, "guarantee 4: a follower's claim was not verified");
 
+        let is_later = |(process, fence): &(usize, Option<u64>)| {
+            *process == self.script.process && *fence > place.fence
+        };
+        assert!(!world.chains.grants.iter().any(is_later), "guarantee 6: a follower has started after a later claim");
+
         world.log.covered.insert("followed");
         if world.chains.wiped_at >= Some(sent) {
             world.log.covered.insert("followed after a wipe");
@@ -63,6 +70,7 @@ impl Client {
     }
 
     pub(super) fn check_fence(&self, world: &mut World<'_>, fence: Option<u64>) {
+        world.chains.grants.push((self.script.process, fence));
         if self.script.options.mode == Mode::Exclusive && world.chains.wiped_at.is_none() {
             let last = std::mem::replace(&mut world.chains.last_fence, fence);
             assert!(last < fence, "guarantee 6: a fencing token is out of order");

@@ -146,8 +146,8 @@ async fn a_resting_client_gets_a_key_that_the_others_have_left() {
     }
 
     sleep(MS(500)).await;
-    for client in &clients[..5] {
-        client.acquire(request()).await.unwrap().release().await.unwrap();
+    for (client, timeout) in clients.iter().zip([60, 60, 60, 60, 500, 500]) {
+        client.acquire(request().timeout(MS(timeout))).await.unwrap().release().await.unwrap();
     }
 }
 

@@ -150,6 +150,7 @@ impl<T: Clone> Waiters<T> {
         if self.places.is_backlogged {
             waiter.out_of_turn_at = NEVER;
         }
+        self.places.pace.on_arrival(cx.now, waiter.deadline);
         self.insert(id, Box::new(waiter));
         self.overload.on_arrival();
         self.assign_turns(cx);
@@ -214,7 +215,7 @@ impl<T: Clone> Waiters<T> {
                 waiter.out_of_turn_at = NEVER;
                 waiter.is_notified = false;
             }
-            Some(attempt) if cx.now >= attempt.stalls_at && waiter.withdraw_at.is_none() => {
+            Some(attempt) if cx.now >= attempt.stalls_at => {
                 self.move_to(id, WaiterState::Stalled);
             }
             Some(_) => {}
@@ -222,12 +223,8 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn on_failure(&mut self, id: ClaimId, retry_at: BootInstant) {
-        if let Some(waiter) = self.by_id.get_mut(&id)
-            && let Some(withdraw_at) = &mut waiter.withdraw_at
-        {
-            *withdraw_at = retry_at;
-            waiter.attempt = None;
-        } else if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
+        if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
+            waiter.withdraw_at = waiter.withdraw_at.map(|_| retry_at);
             waiter.attempt = None;
             waiter.link = None;
             waiter.due = NEVER;

@@ -39,7 +39,7 @@ pub(super) struct Places {
     taken: u64,
     /// The length of the latest run. A shorter one begins only when this one has been used.
     run: usize,
-    pace: Pace,
+    pub(super) pace: Pace,
     /// The number of the latest place that was taken during a rest.
     check: Option<u64>,
     /// The waiter whose timer ends the rest, and when.
@@ -202,13 +202,17 @@ impl<T: Clone> Waiters<T> {
 
     /// Records that the store's queue does not have the claim of a waiter that was to be withdrawn.
     pub(crate) fn on_withdrawn(&mut self, now: BootInstant, id: ClaimId) {
-        if let Some(waiter) = self.by_id.get_mut(&id)
-            && waiter.withdraw_at.take().is_some()
-        {
-            // It may have been given another turn already.
-            waiter.due = now;
-            waiter.out_of_turn_at = NEVER;
-            waiter.blocker_poll_at = NEVER;
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        if waiter.withdraw_at.take().is_none() {
+            return;
+        }
+        waiter.attempt = None;
+        // It may have been given another turn already.
+        waiter.due = now;
+        waiter.out_of_turn_at = NEVER;
+        waiter.blocker_poll_at = NEVER;
+        if waiter.state == WaiterState::Stalled {
+            self.move_to(id, WaiterState::Queued);
         }
     }
 

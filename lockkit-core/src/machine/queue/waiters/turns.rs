@@ -52,9 +52,8 @@ impl<T: Clone> Waiters<T> {
             Prospect::Poll
         };
         let stalls_at = match waiter.attempt {
-            _ if waiter.withdraw_at.is_some() => NEVER,
             Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
-            _ => self.places.alarm_for(id).min(cx.follower_deadline(waiter)),
+            _ => cx.follower_deadline(waiter),
         };
         // A first attempt that expects a free key would cost a follower another round trip.
         let is_behind_own = if self.is_fifo {
@@ -75,7 +74,7 @@ impl<T: Clone> Waiters<T> {
             prospect,
             is_blocked: waiter.state == WaiterState::Queued || is_behind_own,
             overlap: None,
-            stalls_at,
+            stalls_at: stalls_at.min(self.places.alarm_for(id)),
         })
     }
 
