@@ -9,7 +9,7 @@ use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
-    Failover, Fencing, LeaseKind, Result, Settings,
+    Failover, Fencing, LeaseKind, Names, Result, Settings,
 };
 
 use crate::client::{Connector, SessionSource, tls};
@@ -49,7 +49,7 @@ impl ZkLock {
     /// servers or an invalid parameter, or if a TLS or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { mut servers, root, connect, settings, options } = config::parse(url)?;
-        let core = Core::new(capabilities(), settings);
+        let core = Core::new(capabilities(&options), settings);
         // An unresponsive server uses up `connect_timeout`, so a request must outlast that even if
         // it is slightly shorter than `op_timeout`.
         let minimum = core.op_timeout() + Duration::from_millis(1);
@@ -87,7 +87,7 @@ impl ZkLock {
         settings: Settings,
         options: ZkOptions,
     ) -> Result<Self> {
-        let core = Core::new(capabilities(), settings);
+        let core = Core::new(capabilities(&options), settings);
         Self::new(core, SessionSource::External(client), "", options)
     }
 
@@ -140,7 +140,7 @@ const CONSISTENCY: &str = "mutual exclusion holds as long as a majority of serve
                            committed writes; a holder detects manual deletion of its node within \
                            TTL/3";
 
-fn capabilities() -> Capabilities {
+fn capabilities(options: &ZkOptions) -> Capabilities {
     let mut capabilities =
         Capabilities::new("zookeeper", Consistency::Cp(CONSISTENCY), LeaseKind::Session);
     capabilities.distributed = true;
@@ -149,7 +149,8 @@ fn capabilities() -> Capabilities {
     capabilities.has_one_fence_counter = true;
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
-    capabilities.forms_chains = true;
+    // A follower does not list the queue again, and would miss a foreign recipe that has joined it since.
+    capabilities.forms_chains = options.names != Some(Names::Raw) && !options.prefix.is_empty();
     capabilities.shared = true;
     capabilities.permits = true;
     capabilities.inspection = true;

@@ -61,7 +61,10 @@ impl Client {
         let is_later = |(process, fence): &(usize, Option<u64>)| {
             *process == self.script.process && *fence > place.fence
         };
-        assert!(!world.chains.grants.iter().any(is_later), "guarantee 6: a follower has started after a later claim");
+        assert!(
+            !world.chains.grants.iter().any(is_later),
+            "guarantee 6: a follower has started after a later claim"
+        );
 
         world.log.covered.insert("followed");
         if world.chains.wiped_at >= Some(sent) {

@@ -177,7 +177,8 @@ async fn oversubscribe(client: &Arc<dyn DistributedLock>) {
 async fn waiters_are_held_back_from_a_fifo_store_only_during_the_overload() {
     let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
     oversubscribe(&client).await;
-    sleep(MS(1000)).await;
+    // The last callers give up after one timeout, and are remembered for two more.
+    sleep(MS(3100)).await;
     for _ in 0..40 {
         call(&client, unlimited()).await;
     }

@@ -11,17 +11,17 @@ use super::children::{Waiters, spawn_waiters};
 use super::counters::Counters;
 use super::fixture::*;
 
-/// Measures `count` hand-overs between tasks of one client, which queue again after each release.
-async fn measure_tasks(contenders: usize, count: usize) -> Counters {
+/// Measures `count` hand-overs between tasks of `clients`, which queue again after each release.
+async fn measure_tasks(clients: usize, contenders: usize, count: usize) -> Counters {
     let server = Etcd::start().unwrap();
     let holder = client(&url(&server));
-    let lock = client(&url(&server));
+    let clients: Vec<_> = (0..clients).map(|_| client(&url(&server))).collect();
     let guard = acquire(&holder).await;
     let grants = Arc::new(AtomicUsize::new(0));
     let (done, mut finished) = tokio::sync::mpsc::channel(1);
     let mut tasks = JoinSet::new();
     for n in 0..contenders {
-        let lock = lock.clone();
+        let lock = clients[n % clients.len()].clone();
         let grants = Arc::clone(&grants);
         let done = done.clone();
         tasks.spawn(async move {
@@ -46,19 +46,22 @@ async fn measure_tasks(contenders: usize, count: usize) -> Counters {
     // An aborted task lives until it is polled again, and could acquire the lock in the meantime.
     tasks.shutdown().await;
     last.release().await.unwrap();
-    assert!(lock.close(TIMEOUT).await && holder.close(TIMEOUT).await);
+    for lock in clients.iter().chain([&holder]) {
+        assert!(lock.close(TIMEOUT).await);
+    }
     assert_eq!(queued_keys(&server), [], "the queue should be empty");
     cost
 }
 
 /// In each hand-over, the holder deletes its key and the notified waiter reads the queue. The
-/// former holder then tries the uncontended transaction and queues again.
+/// former holder then tries the uncontended transaction and queues again. Each task has its own client,
+/// so that no claim follows another without a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: slow"]
 async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
     const COUNT: u64 = 300;
-    let few = measure_tasks(8, COUNT as usize).await;
-    let many = measure_tasks(64, COUNT as usize).await;
+    let few = measure_tasks(8, 8, COUNT as usize).await;
+    let many = measure_tasks(64, 64, COUNT as usize).await;
     println!("{COUNT} hand-overs: with 8 {few:?}, with 64 {many:?}");
     for cost in [few, many] {
         // One release by the initial holder, and one per hand-over.
@@ -82,7 +85,7 @@ async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_reuse_watches() {
     const COUNT: u64 = 100;
-    let cost = measure_tasks(4, COUNT as usize).await;
+    let cost = measure_tasks(1, 4, COUNT as usize).await;
     assert!(cost.watches <= COUNT * 9 / 5, "too few watches were reused: {cost:?}");
 }
 
@@ -106,7 +109,8 @@ async fn measure_processes(processes: usize, count: usize) -> Counters {
     cost
 }
 
-/// The notified waiter reads once, and the others send no requests.
+/// The notified waiter reads once, unless it follows a claim of its own process. The others send no
+/// requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: slow"]
 async fn a_cross_process_hand_over_costs_the_same_with_8_and_with_64_contenders() {
@@ -115,8 +119,11 @@ async fn a_cross_process_hand_over_costs_the_same_with_8_and_with_64_contenders(
         println!("{count} hand-overs over {processes} processes: {cost:?}");
         let handovers = count as u64;
         assert_eq!((cost.releases, cost.deletes), (handovers + 1, handovers + 1), "{cost:?}");
-        assert_eq!(cost.events, handovers, "expected one event per waiter: {cost:?}");
-        assert_eq!(cost.txns, handovers, "expected one read per waiter: {cost:?}");
+        assert!(cost.events <= handovers, "more than one event per waiter: {cost:?}");
+        assert!(
+            (processes as u64..=handovers).contains(&cost.txns),
+            "more than one read per waiter: {cost:?}"
+        );
         assert_eq!(cost.entries, handovers + 1, "only the releases are written: {cost:?}");
         assert_eq!(cost.puts, 0, "{cost:?}");
         assert!(cost.watches <= handovers, "{cost:?}");
@@ -132,7 +139,7 @@ async fn a_hand_over_wakes_one_waiter() {
     let mut holder = acquire(&clients[0]).await;
     let mut waiters = std::collections::VecDeque::new();
     for n in 0..WAITERS {
-        let lock = clients[n % clients.len()].clone();
+        let lock = clients[(n + 1) % clients.len()].clone();
         waiters.push_back(tokio::spawn(async move { acquire(&lock).await }));
         tokio::task::block_in_place(|| wait_for_waiters(&server, n + 1));
     }

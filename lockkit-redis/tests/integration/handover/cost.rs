@@ -222,7 +222,8 @@ async fn a_fair_handover_takes_one_attempt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_hundred_waiters_cause_no_thundering_herd() {
     const COUNT: usize = 50;
-    for params in ["", "fair=true"] {
+    for params in ["", "fences=false", "fair=true"] {
+        let is_fair = params == "fair=true";
         let server = Redis::start().unwrap();
         let holder = client(&server, params);
         let guard = must_acquire(&holder, long_lived(KEY)).await;
@@ -243,13 +244,10 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
                 }
             });
         }
-        if params.is_empty() {
-            for client in &clients {
-                wait_for_waiters(client, KEY, 50).await;
-            }
-        } else {
-            wait_for_waiters(&holder, KEY, 200).await;
-        }
+        // With a fair queue, each client is backlogged, and keeps one of its waiters there.
+        let held_back = if is_fair { 49 } else { 50 };
+        let are_waiting = || clients.iter().all(|client| client.core().waiting() == held_back);
+        eventually(TEST_TIMEOUT, "200 waiters", are_waiting).await;
         // Let the poll interval back off first.
         tokio::time::sleep(Duration::from_millis(600)).await;
         let monitor = Monitor::start(&server);
@@ -263,14 +261,17 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         // Without a fair queue, a handover costs one release, one attempt per client, and two
         // attempts by the winning client's next waiter: on reaching the front, and on a stale
         // notification. Allow twice that for a slow machine. A thundering herd would cost 200.
-        let (each, pollers) = if params.is_empty() { (2 * (1 + 4 + 2), 4) } else { (2 * 2, 200) };
+        let (each, pollers) = if is_fair { (2 * 2, 4) } else { (2 * (1 + 4 + 2), 4) };
         let limit = each * (COUNT + 1) + pollers * max_polls(took);
         assert!(sent.scripts <= limit, "{params} {sent:?} in {took:?}, at most {limit}");
         // The other clients have been notified of the previous release, but on a busy machine, a
         // claim can be released before any of their attempts arrives.
         let uncontended = monitor.count_uncontended_releases(KEY);
         let expected = COUNT + 1 - uncontended;
-        assert_eq!(sent.messages, expected, "{params} one message for each contended release");
+        // Within a chain, a release publishes nothing.
+        if !holder.core().capabilities().forms_chains {
+            assert_eq!(sent.messages, expected, "{params} one message for each contended release");
+        }
         tasks.shutdown().await;
         drop(last);
     }

@@ -80,13 +80,14 @@ pub async fn expect_config_error(lock: &RedisLock, request: Request, context: &s
     }
 }
 
-/// Waits until `name` has `count` waiters, in the client's queue or in the server's fair queue.
+/// Waits until `name` has `count` waiters, in the client's queue and the server's fair queue together.
 pub async fn wait_for_waiters(lock: &RedisLock, name: &str, count: usize) {
     let key = Key::new(name).unwrap();
     let start = Instant::now();
     while lock.core().waiting() != count {
         let holder = lock.inspect(&key).await.unwrap();
-        if holder.is_some_and(|holder| holder.waiting == Some(count)) {
+        let stored = holder.and_then(|holder| holder.waiting).unwrap_or(0);
+        if stored + lock.core().waiting() == count {
             return;
         }
         assert!(start.elapsed() < TEST_TIMEOUT, "`{name}` never had {count} waiters");

@@ -23,11 +23,12 @@ async fn a_release_wakes_only_one_of_200_waiters() {
     let server = Zookeeper::builder().set("maxSessionTimeout", 600_000).start().unwrap();
     // No poll, renewal or orphan sweep adds to the packet counts.
     let params = format!("ttl=600s&poll_min=300s&poll_max=300s&{LONG_TIMEOUTS}");
-    let clients = [(); 4].map(|()| client(&[server.address()], &params));
+    // With fewer clients, each would be backlogged, and keep only one place.
+    let clients = [(); 8].map(|()| client(&[server.address()], &params));
     let mut guard = must_acquire(&clients[0], "queue").await;
     let mut waiters = JoinSet::new();
     for n in 0..WAITERS {
-        let acquire = clients[n as usize % 4].acquire(Request::new("queue").wait_forever());
+        let acquire = clients[n as usize % 8].acquire(Request::new("queue").wait_forever());
         waiters.spawn(acquire);
     }
     server.wait_until_watches(WAITERS, TIMEOUT).unwrap();
@@ -40,9 +41,9 @@ async fn a_release_wakes_only_one_of_200_waiters() {
         guard = next.unwrap().unwrap().unwrap();
         assert_eq!(server.metric("zk_watch_count").unwrap(), remaining, "several waiters woke");
         // Three packets for the hand-over (delete, quorum write, list), and an allowance for the
-        // test's own queries and the pings of four sessions.
+        // test's own queries and the pings of eight sessions.
         let sent = server.packets().unwrap() - packets;
-        let pings = 4 * (start.elapsed().as_millis() as u64 / 200 + 1);
+        let pings = 8 * (start.elapsed().as_millis() as u64 / 200 + 1);
         assert!(sent <= 3 + 4 + pings, "{sent} packets for one hand-over with {remaining} waiters");
     }
     // Cancelled waiters must remove their watches.
@@ -160,6 +161,8 @@ async fn timed_out_waiters_do_not_block_the_queue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_with_many_waiters_survives_a_reconnect() {
     const WAITERS: u64 = 600;
+    // A client with more waiters for one key would keep only one of them in the queue.
+    const WAITERS_PER_KEY: u64 = 30;
     // Each path takes about 260 bytes of the 96 KiB watch quota.
     const MIN_WATCHES: u64 = 300;
     if passed_in_own_process() {
@@ -170,13 +173,16 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     // A renewal or release can queue behind hundreds of large listings.
     let params = "ttl=60s&op_timeout=20s&connect_timeout=10s&poll_min=3s&poll_max=3s";
     let lock = client(&[proxy.address()], params);
-    let key = format!("queue-{}", "x".repeat(200));
-    let guard = must_acquire(&lock, &*key).await;
+    let mut guards = Vec::new();
     let mut waiters = JoinSet::new();
-    for _ in 0..WAITERS {
-        waiters.spawn(lock.acquire(Request::new(&key).wait_forever()));
+    for n in 0..WAITERS / WAITERS_PER_KEY {
+        let key = format!("queue-{n}-{}", "x".repeat(200));
+        guards.push(must_acquire(&lock, &*key).await);
+        for _ in 0..WAITERS_PER_KEY {
+            waiters.spawn(lock.acquire(Request::new(&key).wait_forever()));
+        }
+        wait_for_queue_len(&server, &key, WAITERS_PER_KEY as usize + 1).await;
     }
-    wait_for_queue_len(&server, &key, WAITERS as usize + 1).await;
     // Waiters beyond the quota must poll instead.
     let watches = || server.metric("zk_watch_count").unwrap();
     eventually(Strict(TIMEOUT), "waiters within the quota set watches", || {
@@ -185,7 +191,7 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     .await;
     assert!(watches() < WAITERS - 100, "{}", watches());
     proxy.disconnect(Disconnect::Reset);
-    within(TIMEOUT, "the release completes", guard.release()).await.unwrap();
+    within(TIMEOUT, "the release completes", guards[0].release()).await.unwrap();
     let next = within(TIMEOUT, "the next waiter acquires", waiters.join_next()).await;
     next.unwrap().unwrap().unwrap().release().await.unwrap();
 }

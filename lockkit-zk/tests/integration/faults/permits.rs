@@ -171,7 +171,8 @@ async fn a_grant_notifies_a_waiter_of_the_previous_release() {
 async fn a_release_costs_one_listing_per_client() {
     const KEY: &str = "permits-herd";
     const LIMIT: u32 = 16;
-    const WAITERS: usize = 80;
+    /// With more, the clients would be backlogged.
+    const WAITERS: usize = 64;
     const RELEASES: usize = 10;
     /// One for each client, and one for the waiter that moves to the front.
     const LISTINGS_PER_RELEASE: usize = 3;
