@@ -11,6 +11,7 @@
 //! | `etcd`, `zookeeper` | The backend. `benches/peers` has their drivers' own locks |
 //! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy, against a minimal lock in a table |
 //! | `batches` | etcd and the SQL servers' `table` strategy, with enough tasks to form batches |
+//! | `sale` | A flash sale with and without chains, for several hold times |
 //! | `hot-key [BACKEND]... [STRATEGY]...` | Starvation among 8 clients that compete for one key |
 //! | `held [BACKEND]... [STRATEGY]... [--locks N]` | Losses, CPU and memory with many held locks |
 //!
@@ -37,6 +38,7 @@ mod held;
 mod hot_key;
 mod ratio;
 mod raw;
+mod sale;
 mod server;
 mod store;
 mod target;
@@ -57,7 +59,7 @@ const MANY_TASKS: usize = 64;
 const NETWORK_BACKENDS: [&str; 5] = ["redis", "etcd", "zookeeper", "postgres", "mysql"];
 
 const BENCHMARKS: &str =
-    "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, batches, hot-key, held";
+    "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, batches, sale, hot-key, held";
 
 const EXIT_USAGE: u8 = 64;
 
@@ -144,6 +146,7 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
             ratio::run(name, &server.url, &variants(name, args), &tasks).await;
         }
         Some("batches") => measure_batches().await,
+        Some("sale") => sale::run().await,
         Some(name @ ("hot-key" | "held" | held::CHILD)) => {
             match store::Options::parse(&args[1..]) {
                 Ok(options) if name == "hot-key" => hot_key::run(&options).await,

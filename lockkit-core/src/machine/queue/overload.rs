@@ -5,8 +5,8 @@
 //! waiter then needs twice as long as a turn has recently lasted. That includes the time for which
 //! the key is held, so a caller that gets the key can also finish its work.
 //!
-//! A caller whose future will be dropped has no known deadline. The age at which the last one was
-//! dropped stands in for it, until the waiter has outlived that age.
+//! A caller whose future will be dropped has no known deadline. The ages at which others have recently
+//! been dropped stand in for it, until the waiter has outlived them all.
 //!
 //! Under steady overload, the oldest waiter always has less than a round trip left, so in strict order
 //! every grant would be thrown away.
@@ -25,6 +25,9 @@ const MAX_MEMORY: Duration = Duration::from_secs(120);
 
 /// Allows for a turn that lasts longer than expected.
 const SAFETY_FACTOR: u32 = 2;
+
+/// Each drop moves the bounds of the recent ages towards its own by this fraction, so outliers fade.
+const DROP_AGE_DECAY: u32 = 16;
 
 pub(super) fn has_time(now: BootInstant, deadline: BootInstant, time: Duration) -> bool {
     now + time * SAFETY_FACTOR < deadline
@@ -49,7 +52,8 @@ pub(super) struct Overload {
     gave_up_at_age: Duration,
     /// It rises at once, and falls by up to half with each turn.
     turn_length: Duration,
-    dropped_at_age: Option<Duration>,
+    /// The lowest and the highest recent age of a dropped waiter, once one has wasted a turn.
+    dropped_at_ages: Option<(Duration, Duration)>,
 }
 
 impl Overload {
@@ -67,9 +71,12 @@ impl Overload {
         let Departure { age, was_dropped, is_wasted } = departure;
         if self.forget_at < Some(now) {
             self.wasted_turns = 0;
-            self.dropped_at_age = None;
+            self.dropped_at_ages = None;
         }
         self.forget_at = self.forget_at.max(Some(now + (age * 2).min(MAX_MEMORY)));
+        if was_dropped && (is_wasted || self.dropped_at_ages.is_some()) {
+            self.record_drop(age);
+        }
         if !is_wasted {
             return;
         }
@@ -78,9 +85,13 @@ impl Overload {
         if std::mem::take(&mut self.has_arrival) {
             self.wasted_turns = self.wasted_turns.saturating_add(1);
         }
-        if was_dropped {
-            self.dropped_at_age = Some(age);
-        }
+    }
+
+    fn record_drop(&mut self, age: Duration) {
+        let (lowest, highest) = self.dropped_at_ages.unwrap_or((age, age));
+        let lowest = age.min(lowest + age.saturating_sub(lowest) / DROP_AGE_DECAY);
+        let highest = age.max(highest - highest.saturating_sub(age) / DROP_AGE_DECAY);
+        self.dropped_at_ages = Some((lowest, highest));
     }
 
     pub(super) fn is_oversubscribed(&self, now: BootInstant) -> bool {
@@ -105,8 +116,12 @@ impl Overload {
         time: Duration,
     ) -> bool {
         let age = now.since(waiter.arrived);
-        let may_be_dropped = self.is_oversubscribed(now)
-            && self.dropped_at_age.is_some_and(|limit| age.abs_diff(limit) < time * SAFETY_FACTOR);
+        let margin = time * SAFETY_FACTOR;
+        let is_near = |(lowest, highest): (Duration, Duration)| {
+            age + margin > lowest && age < highest + margin
+        };
+        let may_be_dropped =
+            self.is_oversubscribed(now) && self.dropped_at_ages.is_some_and(is_near);
         has_time(now, waiter.deadline, time) && !may_be_dropped
     }
 }

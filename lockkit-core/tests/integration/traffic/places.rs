@@ -197,3 +197,23 @@ async fn a_place_outlasts_the_caller_that_took_it() {
     let oldest = tokio::time::timeout(TIMEOUT, callers.remove(0)).await;
     assert!(matches!(oldest, Ok(Ok(Ok(_)))), "{oldest:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_are_dropped_earlier_than_the_others_are_served_too() {
+    for kind in [Kind::Unordered, Kind::Fifo] {
+        let client = Store::new(kind, MS(20)).client(Settings::default());
+        let mut callers = JoinSet::new();
+        for index in 0..1500 {
+            let acquire = client.acquire(Request::new("k").wait_forever());
+            let is_early = index % 2 == 0;
+            let call = async { acquire.await.unwrap().release().await.unwrap() };
+            let call = tokio::time::timeout(if is_early { TIMEOUT / 2 } else { TIMEOUT }, call);
+            callers.spawn(async move { (is_early, call.await.is_ok() && index > 500) });
+            sleep(MS(7)).await;
+        }
+        let results = callers.join_all().await;
+        let served = [true, false]
+            .map(|class| results.iter().filter(|each| **each == (class, true)).count());
+        assert!(served.iter().all(|count| *count > 40), "{kind:?}: {served:?}");
+    }
+}

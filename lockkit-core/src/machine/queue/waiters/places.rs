@@ -6,8 +6,9 @@
 //! given up for a while, a backlogged client therefore follows two rules:
 //!
 //! - **It keeps one *run* of places**, and withdraws the others from the end. A run has as many places as
-//!   can hold the key together, or as a [chain](crate::machine::queue::chain) serves in a few round trips. The next run is taken at once, when no place is left, or the client holds
-//!   the key and has used half of them. Readers cost no hand-overs among themselves, and do not count.
+//!   can hold the key together, or as a [chain](crate::machine::queue::chain) serves in a few round trips.
+//!   The next run is taken at once, when no place is left, or the client holds the key and has used half
+//!   of them. Readers cost no hand-overs among themselves, and do not count.
 //! - **Its places belong to the client.** A granted claim goes to the oldest waiter that can use it, and a
 //!   caller that gives up leaves its place to another waiter. Both [exchange](crate::machine::exchange)
 //!   the claims of two callers.
@@ -114,7 +115,10 @@ impl<T: Clone> Waiters<T> {
             if next.mode != Mode::Shared {
                 let length = self.run_length(cx, next);
                 let is_due = left == 0 || (is_holding && left <= length / 2);
-                if !is_due || self.places.counted >= length {
+                // A single place is taken behind the release, which its request would otherwise delay.
+                let is_chained = next.can_follow && self.places.pace.longest_run() > 1;
+                let awaits_release = length == 1 && !is_chained && cx.own.has_whole_key();
+                if !is_due || awaits_release || self.places.counted >= length {
                     return;
                 }
                 if self.places.pace.is_resting(cx.now) {
