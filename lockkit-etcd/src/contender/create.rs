@@ -15,6 +15,7 @@ use crate::session::ServerLease;
 const MAX_PERMIT_CONFLICTS: u32 = 2;
 
 /// The result of trying to create the claim's key.
+#[expect(clippy::large_enum_variant, reason = "`Retry` is rare, so a box would only add a cost")]
 pub(super) enum Creation {
     /// The view shows whether the key exists.
     Observed(QueueView),

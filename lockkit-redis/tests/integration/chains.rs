@@ -208,5 +208,6 @@ async fn a_reported_forced_release_ends_the_chain() {
     let started = timeout(LATENCY * 20, waiters.next()).await;
     assert!(started.is_err(), "two holders: {started:?}");
     next.release().await.unwrap();
-    within(TEST_TIMEOUT, "a waiter is served", waiters.next()).await.unwrap().unwrap();
+    let served = within(TEST_TIMEOUT, "a waiter is served", waiters.next()).await;
+    served.unwrap().unwrap().release().await.unwrap();
 }

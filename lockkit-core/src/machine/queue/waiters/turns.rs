@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use super::{Context, Waiters};
-use crate::machine::NEVER;
 use crate::machine::queue::overload::has_time;
 use crate::machine::queue::waiter::{Waiter, WaiterState};
 use crate::machine::queue::{Action, ClaimId, NextAttempt, Prospect};
