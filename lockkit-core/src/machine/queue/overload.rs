@@ -26,8 +26,9 @@ const MAX_MEMORY: Duration = Duration::from_secs(120);
 /// Allows for a turn that lasts longer than expected.
 const SAFETY_FACTOR: u32 = 2;
 
-/// Each drop moves the bounds of the recent ages towards its own by this fraction, so outliers fade.
-const DROP_AGE_DECAY: u32 = 16;
+/// Each drop moves the bounds of the recent ages towards its own by this fraction, so outliers fade. If
+/// that were quick, the callers that are dropped last would seem to be patient, and take every grant.
+const DROP_AGE_DECAY: u32 = 256;
 
 pub(super) fn has_time(now: BootInstant, deadline: BootInstant, time: Duration) -> bool {
     now + time * SAFETY_FACTOR < deadline

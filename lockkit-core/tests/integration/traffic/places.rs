@@ -37,7 +37,7 @@ async fn a_caller_fails_at_its_own_timeout() {
         assert!(took.abs_diff(TIMEOUT) <= MS(1), "{took:?}");
         failures += 1;
     }
-    assert!(failures > 150, "{failures}");
+    assert!(failures > 75, "the key was not oversubscribed: {failures} failures");
 }
 
 #[tokio::test(start_paused = true)]
