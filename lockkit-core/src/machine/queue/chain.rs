@@ -99,3 +99,23 @@ impl Chain {
         self.ended_at = self.ended_at.max(Some(at));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After a forced release, the store can grant a later claim before the former holder ends.
+    #[test]
+    fn only_the_latest_holder_starts_its_follower() {
+        let now = BootInstant::from_nanos(1);
+        let behind = |fence| Link::new(fence, now, Duration::from_secs(30));
+        let mut chain = Chain::default();
+        chain.on_grant(Some(10), true);
+        chain.on_grant(Some(30), true);
+        chain.on_clean_release(10);
+        assert!(!chain.admits(now, behind(10)), "a follower has started after a later claim");
+
+        chain.on_clean_release(30);
+        assert!(chain.admits(now, behind(30)));
+    }
+}
