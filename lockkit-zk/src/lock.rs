@@ -9,7 +9,7 @@ use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Admin, AdminOps, Capabilities, Claim, ClaimOps, Consistency, Contender, Core, DistributedLock,
-    Failover, Fencing, LeaseKind, Names, Result, Settings,
+    Failover, Fencing, LeaseKind, Result, Settings,
 };
 
 use crate::client::{Connector, SessionSource, tls};
@@ -150,7 +150,8 @@ fn capabilities(options: &ZkOptions) -> Capabilities {
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
     // A follower does not list the queue again, and would miss a foreign recipe that has joined it since.
-    capabilities.forms_chains = options.names != Some(Names::Raw) && !options.prefix.is_empty();
+    capabilities.forms_chains =
+        !options.names.unwrap_or_default().suggests_sharing(&options.prefix);
     capabilities.shared = true;
     capabilities.permits = true;
     capabilities.inspection = true;

@@ -29,6 +29,11 @@ impl Names {
         params.choice("names", &[("encoded", Self::Encoded), ("raw", Self::Raw)])
     }
 
+    /// Returns whether this setting or an empty `prefix` suggests that another library shares the locks.
+    pub fn suggests_sharing(self, prefix: &str) -> bool {
+        self == Self::Raw || prefix.is_empty()
+    }
+
     /// Returns the stored form of `name`.
     pub fn encode(self, name: &str) -> Cow<'_, str> {
         match self {

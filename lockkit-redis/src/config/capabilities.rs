@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Capabilities, Consistency, Fencing, LeaseKind, Names};
+use lockkit_core::{Capabilities, Consistency, Fencing, LeaseKind};
 
 use super::Servers;
 use super::options::{Layout, RedisOptions};
@@ -32,7 +32,7 @@ pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabil
     let has_plain_claims = !options.fair && options.layout == Layout::String;
     capabilities.forms_batches = has_one_primary && has_plain_claims && options.wait_replicas == 0;
     // Another library that shares a lock may expect a string. A link in a chain is a fencing token.
-    let may_be_shared = options.names == Some(Names::Raw) || options.prefix.is_empty();
+    let may_be_shared = options.names.unwrap_or_default().suggests_sharing(&options.prefix);
     capabilities.forms_chains = !redlock && has_plain_claims && !may_be_shared && options.fences;
     capabilities.min_version = Some("5.0");
     capabilities

@@ -27,7 +27,7 @@ impl Namespace {
 
     /// Whether the settings suggest that locks are shared with another library.
     pub(crate) fn suggests_sharing(&self) -> bool {
-        self.is_raw() || self.prefix.as_str().is_empty()
+        self.names().suggests_sharing(self.prefix.as_str())
     }
 
     pub(crate) fn keys(&self, key: &Key) -> Keys {
