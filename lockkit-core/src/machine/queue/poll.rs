@@ -214,6 +214,8 @@ impl PollSchedule {
     /// Shortens the next intervals, because the key changes holders between polls. They then
     /// double until they reach the configured minimum. The rate grows with the square of the time
     /// `waited`, so that the longest waiter is the most likely to find the key free.
+    ///
+    /// Without this, a client can wait for over a second on a store that sends no notifications.
     fn speed_up(&mut self, waited: Duration) {
         let factor = MAX_SPEED_UP * waited.div_duration_f64(STARVING_AFTER).powi(2);
         self.fast = self.min.div_f64(factor.clamp(1.0, MAX_SPEED_UP)).max(TICK);

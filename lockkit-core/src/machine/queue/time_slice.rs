@@ -44,7 +44,8 @@ const LAST_PERMITS_FACTOR: f64 = 1.5;
 const MIN_YIELD_PERIOD: Duration = Duration::from_millis(300);
 
 /// How long a waiter skips its pause after one that no other client made use of. The next pause then
-/// shows whether it is still the only waiter.
+/// shows whether it is still the only waiter. Without this, each hand-over between two clients would
+/// take a pause longer.
 const ONLY_WAITER_FOR: Duration = Duration::from_millis(100);
 
 /// How one claim used its key.
