@@ -23,9 +23,10 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    /// Returns `None` if the caller must keep its claim.
+    /// Returns `None` if the caller keeps its claim. Readers do, because each has a place.
     pub(super) fn of(options: &Options) -> Option<Box<Self>> {
-        if !options.store_has_queue || !options.is_interchangeable() {
+        if !options.store_has_queue || !options.is_interchangeable() || options.mode == Mode::Shared
+        {
             return None;
         }
         let Options { mode, ttl, op_timeout, stop_margin, .. } = *options;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::queue::{KeyQueue, Member};
+use super::queue::{KeyQueue, Member, Role};
 use super::{
     AttemptOutcome, Busy, Grant, Input, LeaseLength, LeaseTimes, Machine, Options, Status,
 };
@@ -62,6 +62,12 @@ fn started(timeout: Duration, poll: Duration) -> Claim {
     let mut queue = KeyQueue::default();
     let member = queue.start(START, &mut machine);
     Claim { machine, queue, member }
+}
+
+fn granted(sent: BootInstant) -> Input {
+    let lease = LeaseTimes { sent, ttl: MS(30_000), validity: MS(29_000) };
+    let length = LeaseLength { ttl: lease.ttl, validity: lease.validity };
+    Input::Attempted(Ok(AttemptOutcome::Granted(Grant { fence: Some(1), lease, length })))
 }
 
 /// The failed attempt may have consumed the only notification.
@@ -157,14 +163,32 @@ fn a_slow_grant_is_swept_only_if_a_copy_was_sent() {
         let mut claim = started(MS(5000), MS(100));
         claim.send(sent);
         let now = sent + MS(3000);
-        let lease = LeaseTimes { sent, ttl: MS(30_000), validity: MS(29_000) };
-        let length = LeaseLength { ttl: lease.ttl, validity: lease.validity };
-        let granted = AttemptOutcome::Granted(Grant { fence: None, lease, length });
         claim.machine.record_last_copy(last_copy);
-        claim.handle(now, Input::Attempted(Ok(granted)));
+        claim.handle(now, granted(sent));
         claim.handle(now, Input::Cancel);
         claim.send(now);
         claim.handle(now, Input::Released(Ok(Some(Released::Freed))));
         assert_eq!(claim.machine.status(), expected);
     }
+}
+
+/// After enough failures, the next request is due only when the ticket has expired. It is then a release,
+/// but until that time another client may still resume the claim.
+#[test]
+fn a_detached_claim_starts_no_follower_while_its_request_is_retried() {
+    let mut claim = started(MS(5000), MS(100));
+    claim.machine.options.may_chain = true;
+    claim.machine.options.can_withdraw = true;
+    claim.send(START);
+    claim.handle(START, granted(START));
+    claim.machine.collect(START).unwrap().unwrap();
+    claim.handle(START, Input::Detach);
+
+    while claim.machine.role() == Role::Holding {
+        let now = claim.machine.next_request_at();
+        claim.send(now);
+        claim.handle(now, Input::Released(Err(Error::unavailable("connection reset"))));
+    }
+    assert!(matches!(claim.machine.role(), Role::Releasing(_)));
+    assert_eq!(claim.machine.clean_release(), None, "a follower may start beside a ticket");
 }

@@ -238,7 +238,7 @@ impl<T: Clone> KeyQueue<T> {
                 // The first refusal precedes the waiters, so `sync` has not recorded it.
                 waiters.health.on_response(now);
                 if link.is_some() && !options.store_has_queue {
-                    waiters.on_joined(now, id);
+                    waiters.on_joined(&cx, id);
                 } else {
                     waiters.on_refusal(&mut cx, id, options, &busy, subscribes);
                 }

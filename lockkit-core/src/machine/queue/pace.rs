@@ -60,7 +60,7 @@ impl Pace {
     }
 
     pub(super) fn longest_run(&self) -> usize {
-        (1..=MAX_CHAIN).take_while(|places| *places as f64 <= self.run).count()
+        self.run as usize
     }
 
     fn change_run(&mut self, by: f64) {

@@ -16,11 +16,11 @@ pub(super) struct Waiter<T> {
     pub(super) profile: Option<Box<Profile>>,
     /// On a FIFO store, its position among the places that the client has taken. Otherwise zero.
     pub(super) place: u64,
+    /// The store has issued the claim's fencing token after this time, if it has the claim at all.
+    pub(super) stored_after: BootInstant,
     pub(super) can_follow: bool,
     /// From its latest attempt, unless it has sent or is about to send another request.
     pub(super) link: Option<Link>,
-    /// Whether a store without a queue keeps it behind a claim of this client.
-    pub(super) is_follower: bool,
     pub(super) can_withdraw: bool,
     /// Set until it has left the store's queue: when the request for that is due.
     pub(super) withdraw_at: Option<BootInstant>,
@@ -59,20 +59,20 @@ pub(super) struct PendingAttempt {
 
 impl<T> Waiter<T> {
     pub(super) fn new(now: BootInstant, machine: &mut Machine, handle: T) -> Self {
+        let arrived = machine.history.started;
         let deadline = machine.acquire_deadline;
         let mut polls = PollSchedule::new(machine.options.poll, machine.rng.fork());
         Self {
             handle,
             mode: machine.options.mode,
-            arrived: machine.history.started,
+            arrived,
             deadline,
             profile: Profile::of(&machine.options),
             place: 0,
+            stored_after: if machine.history.has_attempted { arrived } else { NEVER },
             can_follow: machine.options.can_follow(),
             link: None,
-            is_follower: false,
-            // The next check for a re-entry would join the queue again.
-            can_withdraw: machine.options.can_withdraw && machine.options.stored_owner.is_none(),
+            can_withdraw: machine.options.can_withdraw,
             withdraw_at: None,
             state: WaiterState::Queued,
             attempt: None,
@@ -91,8 +91,12 @@ impl<T> Waiter<T> {
         self.is_notified = true;
     }
 
-    pub(super) fn can_use_claim_of(&self, other: &Self) -> bool {
-        self.profile.is_some() && self.profile == other.profile
+    /// A caller's fencing token must be above those of all grants before its call. Only exclusive claims
+    /// start in the order of their tokens, so a permit must have been stored during that call.
+    pub(super) fn can_exchange_with(&self, other: &Self) -> bool {
+        let keeps_order = self.mode == Mode::Exclusive
+            || (self.arrived <= other.stored_after && other.arrived <= self.stored_after);
+        self.profile.is_some() && self.profile == other.profile && keeps_order
     }
 
     pub(super) fn has_turn(&self) -> bool {
@@ -103,9 +107,6 @@ impl<T> Waiter<T> {
     pub(super) fn next_attempt_at(&self, pause_end: BootInstant) -> BootInstant {
         if let Some(at) = self.withdraw_at {
             return at;
-        }
-        if self.is_follower {
-            return NEVER;
         }
         let at = match self.state {
             WaiterState::Queued => self.reentry_at.min(self.blocker_poll_at),

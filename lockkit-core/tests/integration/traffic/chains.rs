@@ -1,7 +1,11 @@
 //! A popular key runs at the speed of the work, and other clients still get it.
 
+use lockkit_core::{LockExt, Settings};
+use tokio::time::{Instant, sleep};
+
 use super::sale::Sale;
-use super::store::Kind;
+use super::store::{Kind, Store};
+use crate::common::MS;
 
 const KINDS: [Kind; 2] = [Kind::FifoWithChains, Kind::UnorderedWithChains];
 
@@ -38,4 +42,19 @@ async fn runs_shrink_so_that_a_rarely_used_client_is_served() {
         let outcome = sale.run().await;
         assert!(outcome.quiet_share >= 0.9, "{sale:?}: {outcome:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_cannot_follow_is_still_notified() {
+    let store = Store::new(Kind::FifoWithChains, MS(2));
+    store.state().refuses_followers = true;
+    let client = store.client(Settings::default());
+    let guard = client.acquire("k").await.unwrap();
+    let waiter = tokio::spawn(client.acquire("k"));
+    sleep(MS(20)).await;
+
+    let released = Instant::now();
+    drop(guard);
+    let _next = waiter.await.unwrap().unwrap();
+    assert!(released.elapsed() < MS(20), "the waiter had to poll: {:?}", released.elapsed());
 }

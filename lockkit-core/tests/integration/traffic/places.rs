@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{DistributedLock, Error, EventKind, LockExt, Request, Result, Settings};
+use lockkit_core::{DistributedLock, Error, EventKind, LockExt, Mode, Request, Result, Settings};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -216,4 +216,92 @@ async fn callers_that_are_dropped_earlier_than_the_others_are_served_too() {
             .map(|class| results.iter().filter(|each| **each == (class, true)).count());
         assert!(served.iter().all(|count| *count > 40), "{kind:?}: {served:?}");
     }
+}
+
+/// Returns how many readers and writers are served per second, if this share of the calls are writers.
+async fn read_and_write(share_of_writers: f64) -> [f64; 2] {
+    fastrand::seed(1);
+    let store = Store::new(Kind::Fifo, MS(20));
+    let clients = [(); 3].map(|()| store.client(Settings::default()));
+    let start = Instant::now();
+    let mut callers = JoinSet::new();
+    for _ in 0..3000 {
+        let mode = if fastrand::f64() < share_of_writers { Mode::Exclusive } else { Mode::Shared };
+        let request = Request::new("k").mode(mode).timeout(TIMEOUT * 2);
+        let acquire = clients[fastrand::usize(..clients.len())].acquire(request);
+        callers.spawn(async move {
+            let _guard = acquire.await.ok()?;
+            sleep(MS(3)).await;
+            Some(mode)
+        });
+        sleep(MS(fastrand::u64(1..=8))).await;
+    }
+
+    let served = callers.join_all().await;
+    [Mode::Shared, Mode::Exclusive].map(|mode| {
+        let count = served.iter().filter(|each| **each == Some(mode)).count();
+        count as f64 / start.elapsed().as_secs_f64()
+    })
+}
+
+/// In the order of arrival, a writer is followed by a group of readers unless the next call is a writer too.
+#[tokio::test(start_paused = true)]
+async fn neither_readers_nor_writers_are_served_less_than_in_their_order() {
+    for share in [0.1, 0.5] {
+        let writers_in_order = CAPACITY / (2.0 - share);
+        let readers_in_order = writers_in_order * (1.0 - share) / share;
+        let [readers, writers] = read_and_write(share).await;
+        assert!(writers >= writers_in_order, "{writers:.1} writers per second, of {share}");
+        assert!(readers >= readers_in_order, "{readers:.1} readers per second, of {share}");
+    }
+}
+
+/// The early readers do not learn of their grants, and then give up. Their places have old tokens.
+#[tokio::test(start_paused = true)]
+async fn a_reader_gets_no_token_below_that_of_a_grant_before_its_call() {
+    let store = Store::new(Kind::FifoWithChains, MS(20));
+    let [writer, busy, other] = [(); 3].map(|()| store.client(Settings::default()));
+    let read = || Request::new("k").shared().wait_forever();
+    let guard = writer.acquire("k").await.unwrap();
+    let mut early: JoinSet<_> = (0..40).map(|_| busy.acquire(read())).collect();
+    sleep(MS(200)).await;
+
+    store.state().loses_notifications = true;
+    guard.release().await.unwrap();
+    let earlier = other.acquire(read()).await.unwrap();
+    store.state().loses_notifications = false;
+
+    // The next writer makes the late reader wait.
+    let next = writer.acquire("k");
+    tokio::spawn(async { drop(next.await) });
+    sleep(MS(20)).await;
+    let late = tokio::spawn(busy.acquire(read()));
+    sleep(MS(100)).await;
+    early.shutdown().await;
+    earlier.release().await.unwrap();
+    let late = late.await.unwrap().unwrap();
+    assert!(late.fence() > earlier.fence(), "{late:?} began after the grant of {earlier:?}");
+}
+
+/// The same for the place of a waiter that has stopped polling.
+#[tokio::test(start_paused = true)]
+async fn a_permit_gets_no_token_below_that_of_a_grant_before_its_call() {
+    let store = Store::new(Kind::FifoWithChains, MS(20));
+    let [holder, busy, other] = [(); 3].map(|()| store.client(Settings::default()));
+    let permit = || Request::new("k").permit(2.try_into().unwrap()).wait_forever();
+    let guards = [holder.acquire(permit()).await.unwrap(), holder.acquire(permit()).await.unwrap()];
+    let early = tokio::spawn(busy.acquire(permit()));
+    sleep(TIMEOUT * 5).await;
+
+    store.state().loses_notifications = true;
+    drop(guards);
+    sleep(MS(100)).await;
+    let earlier = other.acquire(permit()).await.unwrap();
+    store.state().loses_notifications = false;
+
+    let mut late: JoinSet<_> = (0..40).map(|_| busy.acquire(permit())).collect();
+    sleep(MS(200)).await;
+    early.abort();
+    let late = late.join_next().await.unwrap().unwrap().unwrap();
+    assert!(late.fence() > earlier.fence(), "{late:?} began after the grant of {earlier:?}");
 }

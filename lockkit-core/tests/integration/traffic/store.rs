@@ -49,6 +49,9 @@ pub(super) struct State {
     busy_until: Instant,
     /// As in a migration.
     pub(super) waiters_block_others: bool,
+    /// As on etcd, if the lease of a follower needs a keep-alive first.
+    pub(super) refuses_followers: bool,
+    pub(super) loses_notifications: bool,
     /// When each request was sent.
     pub(super) requests: Vec<Instant>,
     /// When each place in a FIFO queue was abandoned.
@@ -141,6 +144,8 @@ impl Store {
             service_time: Duration::ZERO,
             busy_until: Instant::now(),
             waiters_block_others: false,
+            refuses_followers: false,
+            loses_notifications: false,
             requests: Vec::new(),
             abandoned: Vec::new(),
             keys: HashMap::new(),
@@ -211,7 +216,9 @@ impl Store {
         let bell = Arc::clone(bell);
         self.runtime.spawn(async move {
             store.travel().await;
-            bell.ring();
+            if !store.state().loses_notifications {
+                bell.ring();
+            }
         });
     }
 }
@@ -345,6 +352,9 @@ impl ClaimOps for ModelContender {
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {
+        if self.store.state().refuses_followers {
+            return None;
+        }
         self.has_followed = true;
         self.place.lock().unwrap().take()
     }

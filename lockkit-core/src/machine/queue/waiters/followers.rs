@@ -17,7 +17,7 @@ use crate::machine::NEVER;
 use crate::machine::queue::chain::MAX_CHAIN;
 use crate::machine::queue::waiter::{Waiter, WaiterState};
 use crate::machine::queue::{ClaimId, Link};
-use crate::types::{BootInstant, Mode};
+use crate::types::Mode;
 
 /// Longer holds would gain less than a tenth from a chain.
 const MAX_HOLD_ROUND_TRIPS: u32 = 10;
@@ -44,16 +44,6 @@ impl<T> Context<'_, T> {
         let ahead = self.holds_in(self.round_trip * LEAD_ROUND_TRIPS) + 1;
         ahead.min(self.holds_in(remaining) - usize::from(is_holding)).min(MAX_CHAIN)
     }
-
-    /// When a follower has waited too long.
-    pub(super) fn follower_deadline(&self, waiter: &Waiter<T>) -> BootInstant {
-        match waiter.state {
-            WaiterState::HasTurn { since } if waiter.is_follower => {
-                since + MIN_MAX_WAIT.max(self.round_trip * MAX_WAIT_ROUND_TRIPS)
-            }
-            _ => NEVER,
-        }
-    }
 }
 
 impl<T: Clone> Waiters<T> {
@@ -64,18 +54,19 @@ impl<T: Clone> Waiters<T> {
     }
 
     /// Records that a store without a queue has placed a waiter behind a claim of this client.
-    pub(crate) fn on_joined(&mut self, now: BootInstant, id: ClaimId) {
+    pub(crate) fn on_joined(&mut self, cx: &Context<'_, T>, id: ClaimId) {
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
         waiter.attempt = None;
         if waiter.withdraw_at.is_some() {
             return;
         }
-        self.followers.insert(id);
-        waiter.is_follower = true;
+        let since = if let WaiterState::HasTurn { since } = waiter.state { since } else { cx.now };
+        let max_wait = MIN_MAX_WAIT.max(cx.round_trip * MAX_WAIT_ROUND_TRIPS);
+        self.followers.insert(id, since + max_wait);
         waiter.due = NEVER;
         waiter.out_of_turn_at = NEVER;
         if !waiter.has_turn() {
-            self.move_to(id, WaiterState::HasTurn { since: now });
+            self.move_to(id, WaiterState::HasTurn { since });
         }
     }
 
@@ -84,12 +75,11 @@ impl<T: Clone> Waiters<T> {
         if self.followers.is_empty() {
             return;
         }
-        let mut followers = self.followers.iter().filter_map(|id| self.by_id.get(id));
-        if followers.any(|each| cx.now >= cx.follower_deadline(each)) || self.is_chain_idle(cx) {
+        if self.followers.values().any(|deadline| cx.now >= *deadline) || self.is_chain_idle(cx) {
             cx.chain.close();
         }
         while !cx.chain.is_open()
-            && let Some(id) = self.followers.pop_first()
+            && let Some((id, _)) = self.followers.pop_first()
         {
             self.withdraw(cx, id);
         }
@@ -101,13 +91,12 @@ impl<T: Clone> Waiters<T> {
             waiter.attempt.is_some()
                 || waiter.link.is_some_and(|link| cx.chain.admits(cx.now, link))
         };
-        let mut turns = self.turns.iter().filter_map(|turn| self.by_id.get(&turn.id));
-        cx.own.count() == 0 && !turns.any(|waiter| may_start(waiter))
+        cx.own.count() == 0 && !self.with_turns().any(|(_, waiter)| may_start(waiter))
     }
 
     /// Wakes the waiter behind the claim with this `fence`, if there is one.
     pub(crate) fn wake_follower(&self, cx: &mut Context<'_, T>, fence: u64) {
-        let mut waiters = self.turns.iter().filter_map(|turn| self.by_id.get(&turn.id));
+        let mut waiters = self.with_turns().map(|(_, waiter)| waiter);
         let follower = waiters.find(|each| each.link.is_some_and(|link| link.predecessor == fence));
         cx.woken.extend(follower.map(|follower| follower.handle.clone()));
     }

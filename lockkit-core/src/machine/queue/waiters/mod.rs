@@ -71,8 +71,8 @@ pub(super) struct Waiters<T> {
     deadlines: BTreeSet<(BootInstant, ClaimId)>,
     /// The waiters in [`WaiterState::HasTurn`].
     turns: BTreeSet<Turn>,
-    /// Those of them that a store without a queue keeps in a chain.
-    followers: BTreeSet<ClaimId>,
+    /// Those of them that a store without a queue keeps in a chain, and when each has waited too long.
+    followers: BTreeMap<ClaimId, BootInstant>,
     places: Places,
     /// Limits the turns after a refusal, until grants or releases show that there is room again.
     max_turns: usize,
@@ -90,7 +90,7 @@ impl<T: Clone> Waiters<T> {
             queued: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             turns: BTreeSet::new(),
-            followers: BTreeSet::new(),
+            followers: BTreeMap::new(),
             places: Places::new(now),
             max_turns: usize::MAX,
             history: HolderHistory::new(now),
@@ -121,6 +121,11 @@ impl<T: Clone> Waiters<T> {
         self.turns.first().map(|turn| turn.id)
     }
 
+    /// The waiters that have a turn, in its order.
+    fn with_turns(&self) -> impl DoubleEndedIterator<Item = (ClaimId, &Waiter<T>)> {
+        self.turns.iter().filter_map(|turn| Some((turn.id, self.by_id.get(&turn.id)?.as_ref())))
+    }
+
     /// Whether another waiter has an earlier turn.
     fn is_behind_turn(&self, id: ClaimId) -> bool {
         self.first_turn().is_some_and(|first| if self.is_fifo { first != id } else { first < id })
@@ -134,8 +139,8 @@ impl<T: Clone> Waiters<T> {
     /// Whether a waiter is stalled, or an attempt of the first one is pending or due.
     pub(super) fn is_attempting(&self, now: BootInstant) -> bool {
         let has_stalled = self.by_id.len() > self.queued.len() + self.turns.len();
-        let first = self.first_turn().and_then(|id| self.by_id.get(&id));
-        has_stalled || first.is_some_and(|first| first.attempt.is_some() || first.due <= now)
+        let first = self.with_turns().next();
+        has_stalled || first.is_some_and(|(_, first)| first.attempt.is_some() || first.due <= now)
     }
 
     /// Whether a new claim in `mode` could only get the key by overtaking a waiter.
@@ -210,6 +215,7 @@ impl<T: Clone> Waiters<T> {
                 let had_room = !cx.own.explains_refusal(waiter.mode, self.turns.len().max(1));
                 waiter.attempt =
                     Some(PendingAttempt { stalls_at: cx.now + stall_limit(options), had_room });
+                waiter.stored_after = waiter.stored_after.min(cx.now);
                 waiter.link = None;
                 waiter.due = NEVER;
                 waiter.out_of_turn_at = NEVER;
@@ -290,7 +296,7 @@ impl<T: Clone> Waiters<T> {
             self.max_turns = 1;
             let later: Vec<_> = self.turns.iter().skip(1).map(|turn| turn.id).collect();
             for id in later {
-                if self.by_id.get(&id).is_some_and(|waiter| !waiter.is_follower) {
+                if !self.followers.contains_key(&id) {
                     self.move_to(id, WaiterState::Queued);
                 }
             }
@@ -320,8 +326,7 @@ impl<T: Clone> Waiters<T> {
 
     /// Whether the waiters that are next need a claim in `mode` to end.
     pub(super) fn waits_for(&self, mode: Mode) -> bool {
-        let next = self.first_turn().and_then(|id| self.by_id.get(&id));
-        mode != Mode::Shared || next.is_none_or(|next| next.mode != mode)
+        mode != Mode::Shared || self.with_turns().next().is_none_or(|(_, next)| next.mode != mode)
     }
 
     /// Records that one of the client's claims no longer keeps the key.
@@ -341,7 +346,7 @@ impl<T: Clone> Waiters<T> {
         for id in self.turns.iter().map(|turn| turn.id).chain(oldest) {
             if let Some(waiter) = self.by_id.get_mut(&id)
                 && !waiter.is_notified
-                && !waiter.is_follower
+                && !self.followers.contains_key(&id)
                 && cx.own.room(waiter.mode) > 0
             {
                 waiter.notify(cx.now);

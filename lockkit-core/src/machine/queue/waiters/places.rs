@@ -8,7 +8,8 @@
 //! - **It keeps one *run* of places**, and withdraws the others from the end. A run has as many places as
 //!   can hold the key together, or as a [chain](crate::machine::queue::chain) serves in a few round trips.
 //!   The next run is taken at once, when no place is left, or the client holds the key and has used half
-//!   of them. Readers cost no hand-overs among themselves, and do not count.
+//!   of them. Readers cost no hand-overs among themselves, so they do not count. They do wait for the next
+//!   run once this one is complete.
 //! - **Its places belong to the client.** A granted claim goes to the oldest waiter that can use it, and a
 //!   caller that gives up leaves its place to another waiter. Both [exchange](crate::machine::exchange)
 //!   the claims of two callers.
@@ -81,6 +82,7 @@ impl<T: Clone> Waiters<T> {
 
         while let Some((id, last)) = self.last_excess_place(cx)
             && last.can_withdraw
+            && !self.keeps_checking(cx, last)
         {
             self.withdraw(cx, id);
         }
@@ -99,12 +101,8 @@ impl<T: Clone> Waiters<T> {
         if self.places.counted <= self.places.run {
             return None;
         }
-        let (id, last) = self.places_from_last().find(|(_, last)| last.mode != Mode::Shared)?;
+        let (id, last) = self.with_turns().rfind(|(_, last)| last.mode != Mode::Shared)?;
         (self.places.counted > self.run_length(cx, last)).then_some((id, last))
-    }
-
-    fn places_from_last(&self) -> impl Iterator<Item = (ClaimId, &Waiter<T>)> {
-        self.turns.iter().rev().filter_map(|turn| Some((turn.id, &**self.by_id.get(&turn.id)?)))
     }
 
     fn take_run(&mut self, cx: &mut Context<'_, T>) {
@@ -112,21 +110,40 @@ impl<T: Clone> Waiters<T> {
         let is_holding = cx.own.holders().next().is_some();
         let alarm = self.places.alarm.take();
         while let Some((id, next)) = self.next_waiter(cx) {
-            if next.mode != Mode::Shared {
-                let length = self.run_length(cx, next);
-                let is_due = left == 0 || (is_holding && left <= length / 2);
-                // A single place is taken behind the release, which its request would otherwise delay.
-                let is_chained = next.can_follow && self.places.pace.longest_run() > 1;
-                let awaits_release = length == 1 && !is_chained && cx.own.has_whole_key();
-                if !is_due || awaits_release || self.places.counted >= length {
+            if next.mode == Mode::Shared {
+                // Otherwise readers would pass each skipped writer, and follow every place of every client.
+                if self.places.counted >= self.places.run {
                     return;
                 }
-                if self.places.pace.is_resting(cx.now) {
-                    return self.rest(cx, id, alarm);
-                }
-                self.places.run = length;
+                self.place_readers(cx, id);
+                continue;
             }
+
+            let length = self.run_length(cx, next);
+            let is_due = left == 0 || (is_holding && left <= length / 2);
+            // A single place is taken behind the release, which its request would otherwise delay.
+            let is_chained = next.can_follow && self.places.pace.longest_run() > 1;
+            let awaits_release = length == 1 && !is_chained && cx.own.has_whole_key();
+            if !is_due || awaits_release || self.places.counted >= length {
+                return;
+            }
+            if self.places.pace.is_resting(cx.now) {
+                return self.rest(cx, id, alarm);
+            }
+            self.places.run = length;
             self.give_turn(cx, id, cx.now);
+        }
+    }
+
+    /// Gives a place to the reader `first`. On an oversubscribed key, the readers that are close behind it
+    /// go with it, because each further group would cost the writers a hand-over.
+    fn place_readers(&mut self, cx: &mut Context<'_, T>, first: ClaimId) {
+        let reach = if self.overload.is_oversubscribed(cx.now) { MAX_WAITERS_IN_ORDER } else { 1 };
+        let close: Vec<_> = self.queued.range(first..).take(reach).copied().collect();
+        for id in close {
+            if self.by_id.get(&id).is_some_and(|waiter| waiter.mode == Mode::Shared) {
+                self.give_turn(cx, id, cx.now);
+            }
         }
     }
 
@@ -199,7 +216,6 @@ impl<T: Clone> Waiters<T> {
         if let Some(waiter) = self.move_to(id, WaiterState::Queued) {
             waiter.withdraw_at = Some(cx.now);
             waiter.link = None;
-            waiter.is_follower = false;
             cx.woken.push(waiter.handle.clone());
         }
     }
@@ -211,6 +227,7 @@ impl<T: Clone> Waiters<T> {
             return;
         }
         waiter.attempt = None;
+        waiter.stored_after = NEVER;
         // It may have been given another turn already.
         waiter.due = now;
         waiter.out_of_turn_at = NEVER;
@@ -229,7 +246,7 @@ impl<T: Clone> Waiters<T> {
         // A caller that will be dropped must also finish its work.
         let time = cx.hold_time + cx.round_trip + TICK;
         let (oldest, waiter) = self.by_id.iter().find(|(_, waiter)| {
-            waiter.can_use_claim_of(granted) && self.overload.will_stay(cx.now, waiter, time)
+            waiter.can_exchange_with(granted) && self.overload.will_stay(cx.now, waiter, time)
         })?;
         (*oldest != id).then_some(&waiter.handle)
     }
@@ -242,14 +259,14 @@ impl<T: Clone> Waiters<T> {
         }
         let leaving = self.by_id.get(&id).filter(|leaving| leaving.has_turn())?;
         let is_eligible = |(_, waiter): &(ClaimId, &Waiter<T>)| {
-            waiter.can_use_claim_of(leaving) && cx.now < waiter.deadline
+            waiter.can_exchange_with(leaving) && cx.now < waiter.deadline
         };
         if self.last_excess_place(cx).is_none()
             && let Some((_, unplaced)) = self.queued().rev().find(is_eligible)
         {
             return Some(&unplaced.handle);
         }
-        let mut behind = self.places_from_last().take_while(|(other, _)| *other != id);
+        let mut behind = self.with_turns().rev().take_while(|(other, _)| *other != id);
         behind.find(is_eligible).map(|(_, last)| &last.handle)
     }
 

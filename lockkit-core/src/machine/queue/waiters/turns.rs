@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use super::{Context, Waiters};
+use crate::machine::NEVER;
 use crate::machine::queue::overload::has_time;
 use crate::machine::queue::waiter::{Waiter, WaiterState};
 use crate::machine::queue::{Action, ClaimId, NextAttempt, Prospect};
@@ -50,9 +51,10 @@ impl<T: Clone> Waiters<T> {
         } else {
             Prospect::Poll
         };
+        let follower_deadline = self.followers.get(&id).copied();
         let stalls_at = match waiter.attempt {
             Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
-            _ => cx.follower_deadline(waiter),
+            _ => follower_deadline.unwrap_or(NEVER),
         };
         // A first attempt that expects a free key would cost a follower another round trip.
         let is_behind_own = if self.is_fifo {
@@ -68,7 +70,7 @@ impl<T: Clone> Waiters<T> {
             Action::Attempt
         };
         Some(NextAttempt {
-            at: waiter.next_attempt_at(pause_end),
+            at: if follower_deadline.is_some() { NEVER } else { waiter.next_attempt_at(pause_end) },
             action,
             prospect,
             is_blocked: waiter.state == WaiterState::Queued || is_behind_own,
@@ -83,7 +85,7 @@ impl<T: Clone> Waiters<T> {
         let is_due = waiter.has_turn() && waiter.attempt.is_none() && waiter.due <= cx.now;
         if is_due
             && !self.is_fifo
-            && !waiter.is_follower
+            && !self.followers.contains_key(&id)
             && !self.is_harmless(cx, waiter)
             && !self.overload.will_stay(cx.now, waiter, cx.attempt_time())
             && self.first_able(cx).is_some()
@@ -129,15 +131,15 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    /// The mode of the waiters that the next one would join.
-    fn last_mode(&self) -> Option<Mode> {
-        Some(self.by_id.get(&self.turns.last()?.id)?.mode)
+    /// The last of the waiters that the next one would join.
+    fn last_with_turn(&self) -> Option<&Waiter<T>> {
+        self.with_turns().next_back().map(|(_, last)| last)
     }
 
     /// The next waiter and whether it can follow, if it can hold the key together with those that have a
     /// turn, or in a chain with them.
     fn next_compatible(&self, cx: &Context<'_, T>) -> Option<(ClaimId, bool)> {
-        let last = self.turns.last().and_then(|turn| self.by_id.get(&turn.id));
+        let last = self.last_with_turn();
         if let Some(last) = last {
             let room = if last.can_follow { cx.chain_room() } else { cx.own.room(last.mode) };
             if self.turns.len() >= room.min(self.max_turns) {
@@ -153,7 +155,8 @@ impl<T: Clone> Waiters<T> {
     /// The queued waiter that gets the next turn.
     pub(super) fn next_waiter(&self, cx: &Context<'_, T>) -> Option<(ClaimId, &Waiter<T>)> {
         let oldest = self.queued().next()?;
-        if self.last_mode() == Some(Mode::Shared) && self.is_harmless(cx, oldest.1) {
+        let joins_readers = self.last_with_turn().is_some_and(|last| last.mode == Mode::Shared);
+        if joins_readers && self.is_harmless(cx, oldest.1) {
             return Some(oldest);
         }
         if let Some(able) = self.first_able(cx) {
