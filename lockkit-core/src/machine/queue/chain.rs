@@ -36,7 +36,7 @@ pub(crate) struct Link {
     pub(super) predecessor: u64,
     /// The send time of the attempt that showed it.
     sent: BootInstant,
-    expires: BootInstant,
+    pub(super) expires: BootInstant,
 }
 
 impl Link {

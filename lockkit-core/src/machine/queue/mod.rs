@@ -312,7 +312,10 @@ impl<T: Clone> KeyQueue<T> {
             waiters.wake_follower(&mut cx, fence);
         }
         match (previous, role) {
-            (_, Role::Holding) => waiters.on_grant(now, options.mode),
+            (_, Role::Holding) => {
+                waiters.on_grant(now, options.mode);
+                waiters.refresh_links(&mut cx);
+            }
             _ if !waiters.waits_for(options.mode) => {}
             (Role::Holding, _) => waiters.on_release(&mut cx),
             (Role::Releasing(_) | Role::CleaningUp, Role::Gone) => waiters.wake_turns(&mut cx),

@@ -34,6 +34,15 @@ async fn an_oversubscribed_key_is_held_most_of_the_time() {
     }
 }
 
+/// A place then waits for longer than its link is valid.
+#[tokio::test(start_paused = true)]
+async fn chains_continue_with_a_short_ttl() {
+    let sale =
+        Sale { kind: Kind::FifoWithChains, rate: 600.0, ttl: MS(1500), ..Sale::new(3, 2000) };
+    let outcome = sale.run().await;
+    assert!(outcome.rate >= LIMIT * 0.4, "{sale:?}: {outcome:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn runs_shrink_so_that_a_rarely_used_client_is_served() {
     for (instances, timeout) in [(3, 500), (10, 2000), (30, 2000)] {

@@ -28,6 +28,7 @@ pub(super) struct Sale {
     pub(super) instances: usize,
     pub(super) rate: f64,
     pub(super) timeout: Duration,
+    pub(super) ttl: Duration,
     /// Whether each request has its own label, so that no two can share a claim.
     pub(super) has_labels: bool,
 }
@@ -58,7 +59,14 @@ impl Resource {
 
 impl Sale {
     pub(super) fn new(instances: usize, timeout: u64) -> Self {
-        Self { kind: Kind::Fifo, instances, rate: 150.0, timeout: MS(timeout), has_labels: false }
+        Self {
+            kind: Kind::Fifo,
+            instances,
+            rate: 150.0,
+            timeout: MS(timeout),
+            ttl: MS(30_000),
+            has_labels: false,
+        }
     }
 
     pub(super) async fn run(self) -> Outcome {
@@ -113,7 +121,8 @@ impl Sale {
             }
             sleep_until(start + at).await;
             let label = if self.has_labels { calls.len() } else { 0 }.to_string();
-            let acquire = client.acquire(Request::new("k").timeout(self.timeout).label(label));
+            let request = Request::new("k").timeout(self.timeout).ttl(self.ttl);
+            let acquire = client.acquire(request.label(label));
             let resource = Arc::clone(&resource);
             calls.spawn(async move {
                 let Ok(guard) = acquire.await else { return (at, None) };

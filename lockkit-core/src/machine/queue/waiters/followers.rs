@@ -37,12 +37,18 @@ impl<T> Context<'_, T> {
         let is_holding = self.own.has_whole_key();
         let has_key = is_holding || self.own.is_releasing_for(Mode::Exclusive);
         let remaining = self.slice.remaining();
-        let is_worthwhile = self.hold_time <= self.round_trip * MAX_HOLD_ROUND_TRIPS;
-        if !self.chain.is_open() || !has_key || !is_worthwhile || remaining.is_zero() {
+        if !self.chain.is_open() || !has_key || remaining.is_zero() {
             return 0;
         }
-        let ahead = self.holds_in(self.round_trip * LEAD_ROUND_TRIPS) + 1;
-        ahead.min(self.holds_in(remaining) - usize::from(is_holding)).min(MAX_CHAIN)
+        self.lead().min(self.holds_in(remaining) - usize::from(is_holding)).min(MAX_CHAIN)
+    }
+
+    /// How many followers must be ready for the chain to continue, or zero if none is worthwhile.
+    fn lead(&self) -> usize {
+        if self.hold_time > self.round_trip * MAX_HOLD_ROUND_TRIPS {
+            return 0;
+        }
+        self.holds_in(self.round_trip * LEAD_ROUND_TRIPS) + 1
     }
 }
 
@@ -92,6 +98,25 @@ impl<T: Clone> Waiters<T> {
                 || waiter.link.is_some_and(|link| cx.chain.admits(cx.now, link))
         };
         cx.own.count() == 0 && !self.with_turns().any(|(_, waiter)| may_start(waiter))
+    }
+
+    /// Lets the next places of a backlogged client send an attempt, if their links may expire too early.
+    /// Otherwise each would wait for the store, which makes the links behind it expire too.
+    pub(crate) fn refresh_links(&mut self, cx: &mut Context<'_, T>) {
+        if !self.places.is_backlogged {
+            return;
+        }
+        let mut latest_start = cx.now;
+        for turn in self.turns.iter().take(cx.lead()) {
+            // A hold may take twice as long as expected.
+            latest_start = latest_start + cx.hold_time * 2;
+            if let Some(waiter) = self.by_id.get_mut(&turn.id)
+                && waiter.link.is_some_and(|link| link.expires <= latest_start)
+            {
+                waiter.due = waiter.due.min(cx.now);
+                cx.woken.push(waiter.handle.clone());
+            }
+        }
     }
 
     /// Wakes the waiter behind the claim with this `fence`, if there is one.

@@ -5,8 +5,8 @@
 //! place that is abandoned at the front costs the key a hand-over. Until it has no waiter left and none has
 //! given up for a while, a backlogged client therefore follows two rules:
 //!
-//! - **It keeps one *run* of places**, and withdraws the others from the end. A run has as many places as
-//!   can hold the key together, or as a [chain](crate::machine::queue::chain) serves in a few round trips.
+//! - **It keeps one *run* of places**, and withdraws the others from the end. A run has one place, up to two
+//!   per permit, or as many as a [chain](crate::machine::queue::chain) serves in a few round trips.
 //!   The next run is taken at once, when no place is left, or the client holds the key and has used half
 //!   of them. Readers cost no hand-overs among themselves, so they do not count. They do wait for the next
 //!   run once this one is complete.
@@ -32,6 +32,9 @@ const MAX_WAITERS_IN_ORDER: usize = 32;
 
 /// A chain lasts for this many round trips. A change of client then costs a fifth of the time.
 const RUN_ROUND_TRIPS: u32 = 8;
+
+/// On etcd, taking the place of a permit can last longer than a hold and its hand-over.
+const PLACES_PER_PERMIT: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Places {
@@ -90,10 +93,14 @@ impl<T: Clone> Waiters<T> {
     }
 
     fn run_length(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> usize {
-        if !waiter.can_follow {
-            return capacity(waiter.mode);
+        let longest = self.places.pace.longest_run();
+        match waiter.mode {
+            Mode::Permit { .. } => {
+                capacity(waiter.mode).saturating_mul(longest.min(PLACES_PER_PERMIT))
+            }
+            _ if waiter.can_follow => cx.holds_in(cx.round_trip * RUN_ROUND_TRIPS).min(longest),
+            mode => capacity(mode),
         }
-        cx.holds_in(cx.round_trip * RUN_ROUND_TRIPS).min(self.places.pace.longest_run())
     }
 
     /// The last place, if the client has more than one run.
