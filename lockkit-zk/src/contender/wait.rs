@@ -27,7 +27,8 @@ impl ZkContender {
         let session = self.session()?;
         let node = self.node.as_ref()?;
         let sent = node.confirmed?;
-        if BootInstant::now().since(sent) >= grant_write_age(&session) {
+        // The engine's polls are reads, so this age must also cover the wait of a link that they renew.
+        if BootInstant::now().since(sent) >= grant_write_age(&session) * 2 {
             return None;
         }
         let fence = u64::try_from(node.czxid).ok()?;
