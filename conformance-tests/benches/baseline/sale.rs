@@ -17,9 +17,6 @@ const HOLDS_IN_ROUND_TRIPS: [u32; 4] = [1, 2, 4, 10];
 const RATE: u32 = 400;
 const DURATION: Duration = Duration::from_secs(6);
 
-/// tokio's timer makes a sleep last about this much longer.
-const TIMER_DELAY: Duration = Duration::from_millis(1);
-
 pub(crate) async fn run() {
     println!("{CLIENTS} clients, {ROUND_TRIP:?} from the store, in grants per second");
     for backend in BACKENDS {
@@ -41,7 +38,7 @@ pub(crate) async fn run() {
 async fn measure(server: &Server, hold: Duration, request: Request) -> f64 {
     let mut sale = FlashSale::default();
     sale.rate = RATE;
-    sale.hold = hold.saturating_sub(TIMER_DELAY);
+    sale.hold = hold;
 
     let clients = store::clients(&server.url, CLIENTS);
     for client in &clients {
