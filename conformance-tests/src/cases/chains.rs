@@ -2,6 +2,7 @@
 //!
 //! Chains form only if holds are short compared with a round trip, so the cases delay every response.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +90,9 @@ async fn followers_exclude_each_other_and_rivals(t: Test) {
     // Whether the key is in use, and the latest fencing token.
     let resource = Arc::new(Mutex::new((false, None)));
     let mut tasks = JoinSet::new();
-    for client in clients.iter().cycle().take(TASKS * 2) {
+    // With equal numbers, the clients could alternate in a FIFO queue forever, and no claim would follow.
+    let counts = [TASKS * 2, TASKS];
+    for client in clients.iter().zip(counts).flat_map(|(client, count)| repeat_n(client, count)) {
         let client = Arc::clone(client);
         let request = request.clone();
         let resource = Arc::clone(&resource);
