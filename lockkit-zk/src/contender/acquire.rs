@@ -7,7 +7,7 @@ use lockkit_core::support::Outcome;
 use lockkit_core::{Attempt, BootInstant, Error, Result, Stage, Wake};
 use zookeeper_client::{Acls, CreateMode, Error as ZkError};
 
-use super::{Node, ZkContender, busy, grant_write_age};
+use super::{Node, ZkContender, busy, grant_write_age, is_listing_recent};
 use crate::client::{pipelined, retry_delay};
 use crate::error::{RequestError, RequestResult, classify, classify_create};
 use crate::format::queue::{self, Predecessor, WaitQueue};
@@ -175,8 +175,7 @@ impl ZkContender {
         }
         let max_age = if self.waited { grant_write_age(session) } else { Duration::ZERO };
         let (proof, children) = match self.watch.as_ref().and_then(PredecessorWatch::take_listing) {
-            // The write may have been `max_age` old before the listing was sent.
-            Some(listing) if BootInstant::now().since(listing.proof.sent) < max_age * 2 => {
+            Some(listing) if self.waited && is_listing_recent(session, listing.proof.sent) => {
                 (listing.proof, listing.children.clone())
             }
             _ => {

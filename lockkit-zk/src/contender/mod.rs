@@ -194,6 +194,12 @@ fn grant_write_age(session: &Session) -> Duration {
     session.timeout() / GRANT_REUSE_DIVISOR
 }
 
+/// Whether the quorum write that was `sent` before an earlier listing can still start such a lease. It may
+/// have had [`grant_write_age`] already, and the listing may have waited for as long again.
+fn is_listing_recent(session: &Session, sent: BootInstant) -> bool {
+    BootInstant::now().since(sent) < grant_write_age(session) * 2
+}
+
 /// The result for a busy lock. `wake` notifies the waiter when to retry. The time until the lock
 /// expires (`free_in`) is unknown.
 fn busy(wake: Wake, holder: Option<Holder>) -> Attempt {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use lockkit_core::{Attempt, BootInstant, Lease, Mode, Watched};
+use lockkit_core::{Attempt, Lease, Mode, Watched};
 use zookeeper_client::Error as ZkError;
 
-use super::{ZkContender, busy, grant_write_age};
+use super::{ZkContender, busy, is_listing_recent};
 use crate::error::{RequestResult, classify};
 use crate::format::decode_holder;
 use crate::format::queue::{self, Predecessor};
@@ -27,8 +27,7 @@ impl ZkContender {
         let session = self.session()?;
         let node = self.node.as_ref()?;
         let sent = node.confirmed?;
-        // The engine's polls are reads, so this age must also cover the wait of a link that they renew.
-        if BootInstant::now().since(sent) >= grant_write_age(&session) * 2 {
+        if !is_listing_recent(&session, sent) {
             return None;
         }
         let fence = u64::try_from(node.czxid).ok()?;
