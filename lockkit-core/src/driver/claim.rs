@@ -98,39 +98,44 @@ impl LiveClaim {
     ) -> Arc<Self> {
         options.late_effects = options.late_effects.min(contender.late_effects());
         options.can_withdraw = contender.can_withdraw();
-        let state = State {
-            campaign: options.is_campaign.then(|| client.campaigns.begin()),
-            machine: Machine::new(options, fastrand::u64(..)),
-            handoff_at: None,
-            parked: None,
-            queued: None,
-            task_running: false,
-            is_watched: false,
-            outlasts_close: false,
-            caller: None,
-            caller_id: claim.token,
-            moves: Vec::new(),
-            span: None,
-            notifications: None,
-            queue_entry: None,
-            woken: Vec::new(),
-            reentry: None,
-            session: None,
-            membership: None,
-            stored_tokens: Vec::new(),
-            detach: Detach::NotRequested,
-            cleanup: None,
-        };
-        Arc::new(Self {
+        let campaign = options.is_campaign.then(|| client.campaigns.begin());
+        let seed = fastrand::u64(..);
+        let caller_id = claim.token;
+        let ticket = ticket.map(Box::new);
+        let caller_runtime = Handle::try_current().ok().map(|runtime| runtime.id());
+        // Unlike `Arc::new`, this allocates first, so the large state need not be copied.
+        Arc::new_cyclic(|_| Self {
             client,
             claim,
             fence_offset,
-            ticket: ticket.map(Box::new),
+            ticket,
             changed: Notify::new(),
-            state: Mutex::new(state),
+            state: Mutex::new(State {
+                campaign,
+                machine: Machine::new(options, seed),
+                handoff_at: None,
+                parked: None,
+                queued: None,
+                task_running: false,
+                is_watched: false,
+                outlasts_close: false,
+                caller: None,
+                caller_id,
+                moves: Vec::new(),
+                span: None,
+                notifications: None,
+                queue_entry: None,
+                woken: Vec::new(),
+                reentry: None,
+                session: None,
+                membership: None,
+                stored_tokens: Vec::new(),
+                detach: Detach::NotRequested,
+                cleanup: None,
+            }),
             deadline: AtomicU64::new(0),
             contender: Mutex::new(Some(contender)),
-            caller_runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
+            caller_runtime,
             used: AtomicBool::new(false),
             wake_task: Notify::new(),
             timer: TimerSlot::new(),

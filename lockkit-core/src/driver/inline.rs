@@ -56,10 +56,7 @@ impl LiveClaim {
         if let Poll::Ready(result) = request.future.poll(cx) {
             return Poll::Ready(self.complete(request.operation, result, then));
         }
-        self.update(|state, _| {
-            state.parked = Some(request);
-            state.caller = Some(cx.waker().clone());
-        });
+        self.park(request, cx.waker());
         Poll::Pending
     }
 }

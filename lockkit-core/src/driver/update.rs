@@ -6,6 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::claim::State;
+use super::request::PendingRequest;
 use super::{LiveClaim, task};
 use crate::machine::{Effect, Input, Status};
 use crate::runtime::{CallerSpan, TimerHandler, TimerSlot, background};
@@ -48,6 +49,26 @@ impl LiveClaim {
         result
     }
 
+    /// Stores the `request` that the `caller` has polled. The machine does not change, so only the steps
+    /// remain that an update leaves out during that poll.
+    pub(super) fn park(self: &Arc<Self>, request: PendingRequest, caller: &Waker) {
+        let mut state = self.state.lock();
+        state.parked = Some(request);
+        state.caller = Some(caller.clone());
+        let needs_task = self.sync_background(&mut state, self.now());
+        let caller = state.take_ready_caller();
+        drop(state);
+
+        if needs_task {
+            self.spawn_task();
+        }
+        wake(caller);
+    }
+
+    fn spawn_task(self: &Arc<Self>) {
+        self.client.scheduler.spawn(task::run(Arc::clone(self)));
+    }
+
     fn finish_update(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
@@ -77,7 +98,7 @@ impl LiveClaim {
         self.sync_contender(old_status, status);
         deferred.into_iter().for_each(|effect| self.apply_deferred(effect));
         if needs_task {
-            self.client.scheduler.spawn(task::run(Arc::clone(self)));
+            self.spawn_task();
         }
         for other in woken.iter().filter_map(Weak::upgrade) {
             other.wake_task.notify_one();
@@ -128,19 +149,22 @@ impl LiveClaim {
     /// Returns the remaining effects.
     fn apply_ordered_effects(&self, state: &mut State) -> Vec<Effect> {
         use EventKind::{Acquired, Waiting};
-        let mut deferred = Vec::new();
-        for effect in state.machine.take_effects() {
+        let effects = state.machine.effects();
+        if effects.is_empty() {
+            return Vec::new();
+        }
+        effects.retain(|effect| {
             match effect {
                 Effect::Emit(Waiting) => {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
-                Effect::Emit(event @ Acquired { .. }) => self.emit(event),
-                Effect::Emit(_) | Effect::Extended | Effect::Overdue | Effect::Outage { .. } => {
-                    deferred.push(effect);
-                }
+                Effect::Emit(event @ Acquired { .. }) => self.emit(event.clone()),
+                _ => return true,
             }
-        }
-        deferred
+            false
+        });
+        // An empty vector stays with the machine, which saves an allocation for the next effect.
+        if effects.is_empty() { Vec::new() } else { std::mem::take(effects) }
     }
 
     fn apply_deferred(&self, effect: Effect) {

@@ -2,7 +2,7 @@
 //!
 //! The driver passes the time and an [`Input`] to [`Machine::handle`]. It then asks the machine whether
 //! a request is due ([`Machine::demand`]), when to call again ([`Machine::next_timeout`]) and what else
-//! to do ([`Machine::take_effects`]). It takes the request ([`Machine::take_request`]) once the client's
+//! to do ([`Machine::effects`]). It takes the request ([`Machine::take_request`]) once the client's
 //! [`admission`] policy allows that. At most one request is in flight, and the driver always reports its
 //! result, even after a cancellation. The [`queue`] of the key decides when an attempt is due.
 //!
@@ -90,6 +90,7 @@ enum Phase {
 
 impl Machine {
     /// `seed` determines all jitter.
+    #[inline]
     pub(crate) fn new(options: Options, seed: u64) -> Self {
         Self {
             options,
@@ -197,8 +198,9 @@ impl Machine {
         self.in_flight.map_or(at, |request| at.min(request.overdue_at))
     }
 
-    pub(crate) fn take_effects(&mut self) -> impl Iterator<Item = Effect> {
-        self.effects.drain(..)
+    /// The pending effects. The driver removes each one that it applies.
+    pub(crate) fn effects(&mut self) -> &mut Vec<Effect> {
+        &mut self.effects
     }
 
     pub(crate) fn options(&self) -> &Options {

@@ -1,5 +1,6 @@
 //! The in-memory lock table. Every operation takes the current time as an argument.
 
+use std::collections::hash_map::Entry::Occupied;
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -226,8 +227,10 @@ impl Store {
     }
 
     fn remove_if_empty(&mut self, key: &Key) {
-        if self.keys.get(key).is_some_and(Entry::is_empty) {
-            self.keys.remove(key);
+        if let Occupied(entry) = self.keys.entry(key.clone())
+            && entry.get().is_empty()
+        {
+            entry.remove();
         }
     }
 }

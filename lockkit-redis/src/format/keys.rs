@@ -35,7 +35,8 @@ pub(crate) struct Keys {
 impl Keys {
     /// The keys of the lock whose name is stored as `name`.
     pub(crate) fn new(prefix: &Prefix, name: &str) -> Self {
-        Self::with_base(prefix, [prefix.as_bytes(), name.as_bytes()].concat())
+        let base = prefix.as_bytes().iter().chain(name.as_bytes()).copied();
+        Self::with_base(prefix, base.collect::<Arc<[u8]>>())
     }
 
     /// Temporary keys for the preflight check, which cannot collide with a lock.
@@ -82,9 +83,10 @@ impl Keys {
         Some(Self::with_base(prefix, base.to_vec()))
     }
 
-    pub(crate) fn with_base(prefix: &Prefix, base: Vec<u8>) -> Self {
+    pub(crate) fn with_base(prefix: &Prefix, base: impl Into<Arc<[u8]>>) -> Self {
+        let base = base.into();
         let slot = slot::of(&base);
-        Self { prefix: prefix.clone(), base: base.into(), slot }
+        Self { prefix: prefix.clone(), base, slot }
     }
 
     /// The key that stores the claims.

@@ -19,7 +19,14 @@ pub(crate) fn initial(claim: &Claim) -> Vec<u8> {
     let label = claim.label.as_deref().unwrap_or_default();
     let mut ttl = itoa::Buffer::new();
     let ttl = ttl.format(millis(claim.ttl)).as_bytes();
-    [&claim.token.digits(), &b":t:"[..], ttl, b":", label.as_bytes()].concat()
+    let token = claim.token.digits();
+    let mut value = Vec::with_capacity(token.len() + ":t::".len() + ttl.len() + label.len());
+    value.extend_from_slice(&token);
+    value.extend_from_slice(b":t:");
+    value.extend_from_slice(ttl);
+    value.push(b':');
+    value.extend_from_slice(label.as_bytes());
+    value
 }
 
 /// Describes the holder. A value written by another library has no claim token or label.

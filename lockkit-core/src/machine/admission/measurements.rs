@@ -76,10 +76,10 @@ impl Measurements {
     };
 
     /// A client with fewer than `few` other requests in flight counts as idle.
-    pub(super) fn record(&mut self, now: BootInstant, sample: Sample, few: u32, needs: Needs) {
+    pub(super) fn record(&mut self, now: BootInstant, sample: Sample, few: u32, needs: &Needs) {
         // A long silence shows nothing about the rate, because a store that has a queue keeps responding.
         let silence = now.since(self.sampled_at);
-        self.responses *= 1.0 - silence.min(needs.tolerance()).div_duration_f64(PERIOD);
+        self.responses *= 1.0 - silence.min(needs.tolerance).div_duration_f64(PERIOD);
         self.sampled_at = now;
         if !sample.is_answered {
             return;
@@ -98,8 +98,8 @@ impl Measurements {
 
     /// Whether the latency has risen from one response to the next by more than a queue could, which
     /// grows gradually. Call it before [`record`](Self::record).
-    pub(super) fn is_jump(&self, sample: Sample, needs: Needs) -> bool {
-        sample.latency > self.latest_latency + needs.noise()
+    pub(super) fn is_jump(&self, sample: Sample, needs: &Needs) -> bool {
+        sample.latency > self.latest_latency + needs.noise
             && sample.is_unexplained_at(self.responses / PERIOD.as_secs_f64())
     }
 

@@ -147,7 +147,7 @@ impl<T> Policy<T> {
             discarded: None,
             answered: [0; 4],
             windows: [Window::NEW; 2],
-            needs: Needs::NONE,
+            needs: Needs::new(),
             budget: RetryBudget::new(),
             sent_at: BootInstant::from_nanos(0),
             acquires_overtook: BootInstant::from_nanos(0),
@@ -304,7 +304,7 @@ impl<T> Policy<T> {
         let own = &self.in_flight[priority as usize];
         let oldest = own.front().map_or(now, |request| request.sent);
         let in_flight = count(own.len() + late_renewals);
-        self.windows[window_of(priority)].has_room(now, in_flight, oldest, self.needs)
+        self.windows[window_of(priority)].has_room(now, in_flight, oldest, &self.needs)
     }
 
     /// Whether every waiting request is an acquire whose response would come too late. If any is not,
@@ -319,7 +319,7 @@ impl<T> Policy<T> {
     }
 
     fn normal_latency(&self, priority: Priority) -> Duration {
-        self.windows[window_of(priority)].normal_latency(self.needs)
+        self.windows[window_of(priority)].normal_latency(&self.needs)
     }
 
     /// This exceeds the normal latency if many clients keep the store's queue long.
@@ -350,7 +350,7 @@ impl<T> Policy<T> {
             ahead: request.ahead,
             backlog: self.backlog(priority),
         };
-        let was_delayed = self.windows[window_of(priority)].update(now, sample, self.needs);
+        let was_delayed = self.windows[window_of(priority)].update(now, sample, &self.needs);
         if is_answered {
             self.latest_latency = sample.latency;
         }

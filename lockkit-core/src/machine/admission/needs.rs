@@ -25,6 +25,8 @@ const MIN_TOLERANCE: Duration = Duration::from_millis(25);
 /// A longer wait would cause copies.
 const MAX_TOLERANCE: Duration = Duration::from_millis(500);
 
+const NOISE_PER_TOLERANCE: u32 = 4;
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Needs {
     /// The average of the callers' timeouts, so that a single caller has little effect.
@@ -32,14 +34,27 @@ pub(super) struct Needs {
     /// A higher latency would endanger the claim with the shortest TTL, whose lease lasts `until` then.
     pub(super) max_latency: Duration,
     until: BootInstant,
+    /// How long a request may wait behind others in the store.
+    pub(super) tolerance: Duration,
+    /// A shorter delay is no evidence of anything.
+    pub(super) noise: Duration,
 }
 
 impl Needs {
-    pub(super) const NONE: Self =
-        Self { timeout: PERIOD, max_latency: PERIOD, until: BootInstant::from_nanos(0) };
+    pub(super) fn new() -> Self {
+        Self::derive(PERIOD, PERIOD, BootInstant::from_nanos(0))
+    }
+
+    fn derive(timeout: Duration, max_latency: Duration, until: BootInstant) -> Self {
+        let tolerance = (max_latency / TOLERANCES_PER_MAX_LATENCY)
+            .min(timeout / TOLERANCES_PER_TIMEOUT)
+            .clamp(MIN_TOLERANCE, MAX_TOLERANCE);
+        Self { timeout, max_latency, until, tolerance, noise: tolerance / NOISE_PER_TOLERANCE }
+    }
 
     /// A timeout below the store's `distance` does not count, because no window could meet it.
     pub(super) fn update(&mut self, now: BootInstant, demand: &Demand, distance: Duration) {
+        let previous = (self.timeout, self.max_latency);
         let max_latency = demand.ttl / LATENCIES_PER_TTL;
         if max_latency <= self.max_latency || now >= self.until {
             self.max_latency = max_latency;
@@ -50,18 +65,8 @@ impl Needs {
             let sum = self.timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
             self.timeout = (sum / AVERAGED_TIMEOUTS).min(self.max_latency);
         }
-    }
-
-    /// How long a request may wait behind others in the store.
-    pub(super) fn tolerance(self) -> Duration {
-        (self.max_latency / TOLERANCES_PER_MAX_LATENCY)
-            .min(self.timeout / TOLERANCES_PER_TIMEOUT)
-            .clamp(MIN_TOLERANCE, MAX_TOLERANCE)
-    }
-
-    /// A shorter delay is no evidence of anything.
-    pub(super) fn noise(self) -> Duration {
-        const NOISE_PER_TOLERANCE: u32 = 4;
-        self.tolerance() / NOISE_PER_TOLERANCE
+        if (self.timeout, self.max_latency) != previous {
+            *self = Self::derive(self.timeout, self.max_latency, self.until);
+        }
     }
 }

@@ -111,17 +111,17 @@ impl Window {
         now: BootInstant,
         in_flight: u32,
         oldest: BootInstant,
-        needs: Needs,
+        needs: &Needs,
     ) -> bool {
+        if in_flight < MAX && f64::from(in_flight) < self.size {
+            return true;
+        }
+        if self.is_limited(now) {
+            return in_flight < self.min_while_limited(now);
+        }
         let silence = now.since(oldest.max(self.store.sampled_at));
-        let least = if self.is_limited(now) {
-            self.min_while_limited(now)
-        } else if silence > SILENT.of(self.normal_latency(needs)) {
-            MIN_WHILE_SILENT
-        } else {
-            INITIAL
-        };
-        in_flight < least || (in_flight < MAX && f64::from(in_flight) < self.size)
+        in_flight < MIN_WHILE_SILENT
+            || (in_flight < INITIAL && silence <= SILENT.of(self.normal_latency(needs)))
     }
 
     /// Whether a request that must `finish_by` that time would only take capacity from others.
@@ -138,8 +138,8 @@ impl Window {
     }
 
     /// The latency of a store that is in full use, but has only a short queue.
-    pub(super) fn normal_latency(&self, needs: Needs) -> Duration {
-        self.store.busy_latency() + needs.tolerance()
+    pub(super) fn normal_latency(&self, needs: &Needs) -> Duration {
+        self.store.busy_latency() + needs.tolerance
     }
 
     /// Rule 7.
@@ -150,7 +150,7 @@ impl Window {
     }
 
     /// Adjusts the size, and returns whether the request was delayed by an overload.
-    pub(super) fn update(&mut self, now: BootInstant, sample: Sample, needs: Needs) -> bool {
+    pub(super) fn update(&mut self, now: BootInstant, sample: Sample, needs: &Needs) -> bool {
         if !self.is_limited(now) {
             self.load = Load::Normal;
         }
@@ -166,7 +166,7 @@ impl Window {
         self.approach_target(now, sample, needs)
     }
 
-    fn measure(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+    fn measure(&mut self, now: BootInstant, sample: Sample, needs: &Needs) {
         let is_more_distant = match self.load {
             Load::Normal => self.store.is_jump(sample, needs),
             Load::Suspected { rate } => sample.is_unexplained_at(rate),
@@ -193,14 +193,16 @@ impl Window {
     }
 
     /// Rule 1.
-    fn is_slow(&self, sample: Sample, needs: Needs) -> bool {
-        let slow_after = self.store.busy_latency() + needs.noise();
-        self.has_waited(sample)
-            && sample.latency > slow_after.min(ENDANGERS_LEASE.of(needs.max_latency))
+    fn is_slow(&self, sample: Sample, needs: &Needs) -> bool {
+        if !self.has_waited(sample) {
+            return false;
+        }
+        sample.latency > self.store.busy_latency() + needs.noise
+            || sample.latency > ENDANGERS_LEASE.of(needs.max_latency)
     }
 
     /// Rules 2 and 3, after a slow response.
-    fn detect_overload(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+    fn detect_overload(&mut self, now: BootInstant, sample: Sample, needs: &Needs) {
         let has_excess = f64::from(sample.backlog) > self.capacity(sample, needs);
         let is_suspicious = sample.latency > SUSPICIOUS.of(self.normal_latency(needs));
         if has_excess {
@@ -215,13 +217,13 @@ impl Window {
     }
 
     /// Rule 4.
-    fn grow(&mut self, sample: Sample, needs: Needs) {
+    fn grow(&mut self, sample: Sample, needs: &Needs) {
         let served = sample.served_within(needs.max_latency, MAX_GROWTH);
         self.size = self.size.max(served).max(self.capacity(sample, needs));
     }
 
     /// Rule 5. Returns whether the request was delayed.
-    fn approach_target(&mut self, now: BootInstant, sample: Sample, needs: Needs) -> bool {
+    fn approach_target(&mut self, now: BootInstant, sample: Sample, needs: &Needs) -> bool {
         // The queues of other clients count towards the distance, so without a bound, clients would
         // keep raising each other's targets.
         let bound =
@@ -246,7 +248,7 @@ impl Window {
     }
 
     /// Rule 6. It stays critical while the store has a queue, or all clients would return at once.
-    fn detect_critical_overload(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+    fn detect_critical_overload(&mut self, now: BootInstant, sample: Sample, needs: &Needs) {
         let begins = sample.latency > CRITICAL_WAIT.of(needs.timeout);
         let continues = self.is_critical(now) && sample.is_answered;
         if self.has_waited(sample) && (begins || continues) {
@@ -255,7 +257,7 @@ impl Window {
     }
 
     /// How many requests the store can answer in time.
-    fn capacity(&self, sample: Sample, needs: Needs) -> f64 {
+    fn capacity(&self, sample: Sample, needs: &Needs) -> f64 {
         let time = if is_out_of_time(sample, needs) { needs.timeout } else { needs.max_latency };
         self.store.capacity(time)
     }
@@ -278,6 +280,6 @@ impl Window {
     }
 }
 
-fn is_out_of_time(sample: Sample, needs: Needs) -> bool {
+fn is_out_of_time(sample: Sample, needs: &Needs) -> bool {
     sample.latency > OUT_OF_TIME.of(needs.timeout)
 }

@@ -196,8 +196,9 @@ impl TimeSlice {
         // A distant store has long pauses, so they must be rarer.
         let longest = (self.round_trip * 24).clamp(MAX_SLICE, MAX_SLICE * 2);
         self.length = self.pause.saturating_mul(self.pauses).min(longest);
-        let keeps_last_permits = self.used_of_own >= longest.mul_f64(LAST_PERMITS_FACTOR);
-        let is_used_up = self.used >= self.length || (has_rival && keeps_last_permits);
+        let keeps_last_permits =
+            has_rival && self.used_of_own >= longest.mul_f64(LAST_PERMITS_FACTOR);
+        let is_used_up = self.used >= self.length || keeps_last_permits;
         // Later releases of permits do not postpone the pause; otherwise the semaphore would drain.
         // Those of followers do, because the key is not free before the last.
         if is_used_up && (self.used_up_at.is_none() || usage.has_followed) {

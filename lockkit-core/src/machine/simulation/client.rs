@@ -271,7 +271,7 @@ impl Client {
             queue.take_woken(&mut world.woken);
         }
         world.woken.retain(|id| *id != self.id);
-        for effect in self.machine.take_effects().collect::<Vec<_>>() {
+        for effect in std::mem::take(self.machine.effects()) {
             world.log.record(world.now, self.id, &effect);
             if let Effect::Emit(event) = effect {
                 self.check_event(world, &event);

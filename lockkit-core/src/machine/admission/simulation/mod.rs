@@ -383,7 +383,8 @@ fn a_response_that_overtakes_others_does_not_raise_the_limit() {
     }
     let newest = offer();
     policy.end(START + MS(10), newest, Ending::Answered);
-    let has_room = policy.windows[0].has_room(START + MS(10), window::INITIAL, START, policy.needs);
+    let has_room =
+        policy.windows[0].has_room(START + MS(10), window::INITIAL, START, &policy.needs);
     assert!(!has_room, "one response has raised the limit");
 }
 
