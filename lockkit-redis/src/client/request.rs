@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::{Prefix, Token};
-use redis::{Cmd, Pipeline, ServerError, Value};
+use redis::{Cmd, Pipeline, RedisWrite as _, ServerError, Value};
 
 use super::replica_wait::Wait;
 use crate::format::keys::Keys;
@@ -124,9 +124,12 @@ impl Encoding {
         let (eval, script) = self.script(script);
         let mut digits = itoa::Buffer::new();
         let count = digits.format(keys.len()).as_bytes();
-        let arguments = keys.iter().chain(args).map(Vec::as_slice);
-        let parts: Vec<_> = [eval, script, count].into_iter().chain(arguments).collect();
-        self.push(commands, command(&parts));
+        let start = [eval, script, count];
+        let parts = start.into_iter().chain(keys.iter().chain(args).map(Vec::as_slice));
+        let size = parts.clone().map(<[u8]>::len).sum();
+        let mut command = Cmd::with_capacity(start.len() + keys.len() + args.len(), size);
+        parts.for_each(|part| command.write_arg(part));
+        self.push(commands, command);
     }
 
     fn push(self, commands: &mut Pipeline, next: Cmd) {

@@ -30,6 +30,8 @@ pub(crate) struct Keys {
     prefix: Prefix,
     base: Arc<[u8]>,
     slot: u16,
+    /// Whether `base` contains a closing brace, so that it cannot be a hash tag.
+    has_brace: bool,
 }
 
 impl Keys {
@@ -86,7 +88,8 @@ impl Keys {
     pub(crate) fn with_base(prefix: &Prefix, base: impl Into<Arc<[u8]>>) -> Self {
         let base = base.into();
         let slot = slot::of(&base);
-        Self { prefix: prefix.clone(), base, slot }
+        let has_brace = base.contains(&b'}');
+        Self { prefix: prefix.clone(), base, slot, has_brace }
     }
 
     /// The key that stores the claims.
@@ -101,7 +104,7 @@ impl Keys {
         key.push(HELPER_MARKER);
         key.extend_from_slice(kind.as_bytes());
         key.push(b'{');
-        if self.base.contains(&b'}') {
+        if self.has_brace {
             key.extend_from_slice(&slot::tag_for(&self.base));
             key.push(b'}');
             key.extend_from_slice(&self.base);

@@ -108,7 +108,7 @@ impl AcquireArgs<'_> {
     fn encode_as(&self, layout: &str, owner: &str, keys: &Keys) -> Vec<Vec<u8>> {
         vec![
             keys.channel(),
-            self.token.to_string().into(),
+            self.token.digits().into(),
             encode_mode(self.mode),
             millis(self.ttl).to_string().into(),
             if self.waits { "wait" } else { "try" }.into(),
@@ -128,7 +128,7 @@ pub(crate) fn release_args(
     fair: bool,
     redisson: Redisson,
 ) -> Vec<Vec<u8>> {
-    let token = token.to_string().into();
+    let token = token.digits().into();
     let [channel, sharded] = redisson.script_args(keys);
     vec![keys.channel(), token, encode_flag(fair), channel, encode_mode(mode), sharded]
 }
