@@ -360,6 +360,10 @@ impl ClaimOps for FaultyContender {
         self.injector.run(Op::Linger, deadline, self.inner.linger(remaining, deadline), kept).await
     }
 
+    fn take_round_trips(&mut self) -> u32 {
+        self.inner.take_round_trips()
+    }
+
     fn can_withdraw(&self) -> bool {
         self.inner.can_withdraw()
     }

@@ -39,6 +39,8 @@ pub(crate) struct K8sContender {
     first_attempt_failed: bool,
     /// Whether a write may have stored this claim.
     may_be_stored: bool,
+    /// See [`ClaimOps::take_round_trips`].
+    round_trips: u32,
 }
 
 #[derive(Debug)]
@@ -60,10 +62,16 @@ impl K8sContender {
             held: None,
             first_attempt_failed: false,
             may_be_stored: false,
+            round_trips: 0,
         }
     }
 
-    async fn read(&self, budget: Budget) -> Result<Option<Observed>> {
+    fn count_round_trip(&mut self) {
+        self.round_trips = self.round_trips.saturating_add(1);
+    }
+
+    async fn read(&mut self, budget: Budget) -> Result<Option<Observed>> {
+        self.count_round_trip();
         let current = self.shared.leases.get(&self.claim.key, &self.name, budget).await?;
         Ok(current.map(|current| match &self.held {
             Some(held) => current.or_as_seen_in(&held.lease),
@@ -87,6 +95,7 @@ impl K8sContender {
         let next =
             base.with_claim(&StoredClaim { token: self.claim.token, ttl, fence, label }, now);
         self.may_be_stored = true;
+        self.count_round_trip();
         let Some(lease) = self.shared.leases.write(&next, budget).await? else { return Ok(None) };
         // A mutating admission webhook can change any field, or undo the whole write.
         let stored = &lease.record;
@@ -247,6 +256,7 @@ impl ClaimOps for K8sContender {
         let mut released = Released::NotFound;
         while let Some(own) = current.filter(|current| self.is_in(&current.record)) {
             let was_held = self.holds(&own);
+            self.count_round_trip();
             if self.shared.leases.free(&own.record, budget).await? {
                 released = if was_held { Released::Freed } else { Released::NotFound };
                 break;
@@ -255,6 +265,10 @@ impl ClaimOps for K8sContender {
         }
         self.held = None;
         Ok(released)
+    }
+
+    fn take_round_trips(&mut self) -> u32 {
+        std::mem::take(&mut self.round_trips)
     }
 
     async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {

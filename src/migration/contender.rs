@@ -263,6 +263,10 @@ impl ClaimOps for MigratingContender {
         Ok(if self.granted { released } else { Released::NotFound })
     }
 
+    fn take_round_trips(&mut self) -> u32 {
+        self.pair.take_round_trips()
+    }
+
     fn late_effects(&self) -> Duration {
         self.pair.late_effects()
     }

@@ -194,6 +194,10 @@ impl Pair {
     pub(super) fn late_effects(&self) -> Duration {
         self.old.contender.late_effects().max(self.new.contender.late_effects())
     }
+
+    pub(super) fn take_round_trips(&mut self) -> u32 {
+        self.old.contender.take_round_trips().saturating_add(self.new.contender.take_round_trips())
+    }
 }
 
 impl Part {

@@ -127,6 +127,15 @@ pub trait ClaimOps: Send + Sized + 'static {
     /// client is releasing it. A backend whose waiters read before they write can skip that read.
     fn expect_grant(&mut self) {}
 
+    /// Returns how many sequential requests the contender has sent since the last call, or zero, the default,
+    /// if it does not count them.
+    ///
+    /// A backend should count them if their number varies widely. Otherwise the engine takes a slow
+    /// operation on a distant store for a sign of overload.
+    fn take_round_trips(&mut self) -> u32 {
+        0
+    }
+
     /// Returns whether the backend implements [`withdraw`](Self::withdraw).
     fn can_withdraw(&self) -> bool {
         false

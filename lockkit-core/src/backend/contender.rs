@@ -51,6 +51,9 @@ pub trait Contender: sealed::Sealed + Debug + Send + 'static {
     /// See [`ClaimOps::expect_grant`].
     fn expect_grant(&mut self);
 
+    /// See [`ClaimOps::take_round_trips`].
+    fn take_round_trips(&mut self) -> u32;
+
     /// See [`ClaimOps::can_withdraw`].
     fn can_withdraw(&self) -> bool;
 
@@ -130,6 +133,10 @@ impl<T: ClaimOps> Contender for Erased<T> {
 
     fn expect_grant(&mut self) {
         self.0.expect_grant();
+    }
+
+    fn take_round_trips(&mut self) -> u32 {
+        self.0.take_round_trips()
     }
 
     fn can_withdraw(&self) -> bool {

@@ -63,6 +63,7 @@ pub(crate) struct Slot {
     /// `None` if the request was admitted at once.
     pub(super) turn: Option<Arc<Turn>>,
     ending: Ending,
+    round_trips: u32,
 }
 
 impl Slot {
@@ -85,6 +86,14 @@ impl Slot {
     /// As cancel-safe as `request`, which then counts as timed out.
     pub(crate) async fn run<T>(
         mut self,
+        request: impl Future<Output = Result<T>> + Unpin,
+    ) -> Result<T> {
+        self.observe(request).await
+    }
+
+    /// Like [`run`](Self::run), but keeps the place until [`end`](Self::end).
+    pub(super) async fn observe<T>(
+        &mut self,
         mut request: impl Future<Output = Result<T>> + Unpin,
     ) -> Result<T> {
         let mut has_waited = false;
@@ -100,12 +109,18 @@ impl Slot {
         }
         result
     }
+
+    /// Gives up the place of a request that took this many round trips, or zero if that is unknown.
+    pub(super) fn end(mut self, round_trips: u32) {
+        self.round_trips = round_trips;
+    }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         let now = self.client.scheduler.now();
-        self.client.update_policy(now, |policy| policy.end(now, self.id, self.ending));
+        self.client
+            .update_policy(now, |policy| policy.end(now, self.id, self.ending, self.round_trips));
     }
 }
 
@@ -160,7 +175,7 @@ impl Client {
             Waiter { turn, counted: QueuedRequest::new(self) }
         };
         let id = self.update_policy(now, |policy| policy.offer(now, demand, waiter));
-        Slot { client: Arc::clone(self), id, turn, ending: Ending::Cancelled }
+        Slot { client: Arc::clone(self), id, turn, ending: Ending::Cancelled, round_trips: 0 }
     }
 
     /// Waits until a request that does not belong to a claim may be sent.

@@ -39,7 +39,7 @@ impl LiveClaim {
         state: &mut State,
         now: BootInstant,
     ) -> Option<PendingRequest> {
-        let slot = if state.machine.is_about_to_follow() {
+        let mut slot = if state.machine.is_about_to_follow() {
             state.queued = None;
             None
         } else {
@@ -63,11 +63,17 @@ impl LiveClaim {
             let Some(contender) = loan.contender.as_deref_mut() else {
                 return Err(Error::unavailable("the claim has already ended"));
             };
-            let call = pin!(call(&live, contender, operation, timeout));
-            match slot {
-                Some(slot) => slot.run(call).await,
-                None => call.await,
+            let result = {
+                let call = pin!(call(&live, contender, operation, timeout));
+                match &mut slot {
+                    Some(slot) => slot.observe(call).await,
+                    None => call.await,
+                }
+            };
+            if let Some(slot) = slot {
+                slot.end(contender.take_round_trips());
             }
+            result
         });
         Some(PendingRequest { operation, timeout, future })
     }

@@ -26,6 +26,7 @@ const QUEUE_SCATTER: f64 = 4.0;
 /// A request that was answered or has failed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
+    /// That of one round trip, if the backend has counted them.
     pub(super) latency: Duration,
     pub(super) is_answered: bool,
     /// How many other requests were in flight when it was sent, and how many are now.

@@ -102,6 +102,8 @@ pub(crate) struct Policy<T> {
     discarded: Option<T>,
     /// For each priority, how many requests have been answered.
     answered: [u32; 4],
+    /// For each priority, how many round trips the latest of them took.
+    round_trips: [u32; 4],
     /// Indexed by [`window_of`].
     windows: [Window; 2],
     needs: Needs,
@@ -146,6 +148,7 @@ impl<T> Policy<T> {
             retries: BTreeMap::new(),
             discarded: None,
             answered: [0; 4],
+            round_trips: [1; 4],
             windows: [Window::NEW; 2],
             needs: Needs::new(),
             budget: RetryBudget::new(),
@@ -232,8 +235,9 @@ impl<T> Policy<T> {
         (!self.retries.is_empty()).then(|| now + MIN_PROBE_INTERVAL)
     }
 
-    /// Removes a request, whether it is waiting, discarded or in flight.
-    pub(crate) fn end(&mut self, now: BootInstant, id: RequestId, ending: Ending) {
+    /// Removes a request, whether it is waiting, discarded or in flight. It has taken this many round
+    /// `trips`, which is zero if that is unknown.
+    pub(crate) fn end(&mut self, now: BootInstant, id: RequestId, ending: Ending, trips: u32) {
         if id.is_retry && matches!(ending, Ending::Answered | Ending::Local) {
             self.budget.on_answered_retry(now);
         }
@@ -254,7 +258,7 @@ impl<T> Policy<T> {
             Priority::Release | Priority::Acquire => true,
         };
         if shows_load && (is_answered || ending == Ending::Failed) {
-            self.update_window(now, id.priority, request, is_answered);
+            self.update_window(now, id.priority, request, is_answered, trips.max(1));
         }
         if !is_answered {
             return;
@@ -311,15 +315,18 @@ impl<T> Policy<T> {
     /// holding back the others could block it.
     fn is_queue_futile(&self, now: BootInstant) -> bool {
         let window = &self.windows[window_of(Priority::Acquire)];
+        let trips = self.round_trips[Priority::Acquire as usize];
         let is_futile = |(demand, _): &(Demand, T)| {
-            demand.rank.priority == Priority::Acquire && window.is_futile(now, demand.finish_by)
+            demand.rank.priority == Priority::Acquire
+                && window.is_futile(now, trips, demand.finish_by)
         };
         let mut waiting = self.queue.values();
         waiting.len() <= MAX_FUTILE && waiting.all(is_futile)
     }
 
     fn normal_latency(&self, priority: Priority) -> Duration {
-        self.windows[window_of(priority)].normal_latency(&self.needs)
+        let trips = self.round_trips[priority as usize];
+        self.windows[window_of(priority)].normal_latency_of(trips, &self.needs)
     }
 
     /// This exceeds the normal latency if many clients keep the store's queue long.
@@ -339,20 +346,29 @@ impl<T> Policy<T> {
         priority: Priority,
         request: InFlight,
         is_answered: bool,
+        trips: u32,
     ) {
+        let latency = now.since(request.sent);
         let answered = &mut self.answered[priority as usize];
         *answered = answered.wrapping_add(is_answered.into());
-        let sample = Sample {
-            latency: now.since(request.sent),
+        let mut sample = Sample {
+            latency,
             is_answered,
             served: answered.wrapping_sub(request.answered_before),
             previous_latency: request.previous_latency,
             ahead: request.ahead,
             backlog: self.backlog(priority),
         };
-        let was_delayed = self.windows[window_of(priority)].update(now, sample, &self.needs);
+        let window = &mut self.windows[window_of(priority)];
+        let was_delayed = if trips == 1 {
+            window.update(now, sample, &self.needs)
+        } else {
+            sample.latency /= trips;
+            window.update(now, sample, &self.needs.for_one_of(trips))
+        };
         if is_answered {
-            self.latest_latency = sample.latency;
+            self.latest_latency = latency;
+            self.round_trips[priority as usize] = trips;
         }
         if was_delayed && is_answered {
             self.behind_at = Some(now);

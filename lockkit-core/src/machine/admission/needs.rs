@@ -30,6 +30,8 @@ const NOISE_PER_TOLERANCE: u32 = 4;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Needs {
     /// The average of the callers' timeouts, so that a single caller has little effect.
+    pub(super) average_timeout: Duration,
+    /// The same, but at most `max_latency`.
     pub(super) timeout: Duration,
     /// A higher latency would endanger the claim with the shortest TTL, whose lease lasts `until` then.
     pub(super) max_latency: Duration,
@@ -45,11 +47,28 @@ impl Needs {
         Self::derive(PERIOD, PERIOD, BootInstant::from_nanos(0))
     }
 
-    fn derive(timeout: Duration, max_latency: Duration, until: BootInstant) -> Self {
+    fn derive(average_timeout: Duration, max_latency: Duration, until: BootInstant) -> Self {
+        let timeout = average_timeout.min(max_latency);
         let tolerance = (max_latency / TOLERANCES_PER_MAX_LATENCY)
             .min(timeout / TOLERANCES_PER_TIMEOUT)
             .clamp(MIN_TOLERANCE, MAX_TOLERANCE);
-        Self { timeout, max_latency, until, tolerance, noise: tolerance / NOISE_PER_TOLERANCE }
+        let noise = tolerance / NOISE_PER_TOLERANCE;
+        Self { average_timeout, timeout, max_latency, until, tolerance, noise }
+    }
+
+    /// The needs of one of a request's `round_trips`. They share its limits. A renewal takes only one
+    /// round trip, so each may use all of `max_latency` if the callers can afford that.
+    pub(super) fn for_one_of(&self, round_trips: u32) -> Self {
+        let average_timeout = self.average_timeout / round_trips;
+        let timeout = average_timeout.min(self.max_latency);
+        Self {
+            average_timeout,
+            timeout,
+            max_latency: (self.max_latency / round_trips).max(timeout),
+            tolerance: self.tolerance / round_trips,
+            noise: self.noise / round_trips,
+            ..*self
+        }
     }
 
     /// A timeout below the store's `distance` does not count, because no window could meet it.
@@ -60,13 +79,15 @@ impl Needs {
             self.max_latency = max_latency;
             self.until = now + demand.ttl;
         }
-        let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
-        if demand.rank.priority == Priority::Acquire && timeout >= distance {
-            let sum = self.timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
-            self.timeout = (sum / AVERAGED_TIMEOUTS).min(self.max_latency);
+        if demand.rank.priority == Priority::Acquire {
+            let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
+            if timeout >= distance {
+                let sum = self.average_timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
+                self.average_timeout = sum / AVERAGED_TIMEOUTS;
+            }
         }
-        if (self.timeout, self.max_latency) != previous {
-            *self = Self::derive(self.timeout, self.max_latency, self.until);
+        if (self.average_timeout.min(self.max_latency), self.max_latency) != previous {
+            *self = Self::derive(self.average_timeout, self.max_latency, self.until);
         }
     }
 }

@@ -10,8 +10,9 @@
 //! 4. Without an overload, each response can only enlarge the window.
 //! 5. During an overload, it holds as many requests as the store answers within a *target* latency, which
 //!    allows for a short queue and stays within the callers' average timeout.
-//! 6. An overload is *critical* once a request has waited for most of that timeout, which happens if many
-//!    clients share it. The target is then at most half the timeout, and the window may shrink to one request.
+//! 6. An overload is *critical* once a request has waited for most of that timeout or for longer than leases
+//!    allow, which happens if many clients share it. The target is then at most half the timeout, it endangers
+//!    no lease, and the window may shrink to one request.
 //! 7. The overload ends when no response has been slow and no request has waited for five seconds.
 //!
 //! Slowness alone is no overload, because a longer round trip or a stall leaves the store's rate as it was.
@@ -124,9 +125,9 @@ impl Window {
             || (in_flight < INITIAL && silence <= SILENT.of(self.normal_latency(needs)))
     }
 
-    /// Whether a request that must `finish_by` that time would only take capacity from others.
-    pub(super) fn is_futile(&self, now: BootInstant, finish_by: BootInstant) -> bool {
-        self.is_limited(now) && now + self.store.latest_latency > finish_by
+    /// Whether a request of this many round `trips` would come too late, and only take capacity from others.
+    pub(super) fn is_futile(&self, now: BootInstant, trips: u32, finish_by: BootInstant) -> bool {
+        self.is_limited(now) && now + self.store.latest_latency.saturating_mul(trips) > finish_by
     }
 
     pub(super) fn latest_latency(&self) -> Duration {
@@ -138,8 +139,13 @@ impl Window {
     }
 
     /// The latency of a store that is in full use, but has only a short queue.
-    pub(super) fn normal_latency(&self, needs: &Needs) -> Duration {
-        self.store.busy_latency() + needs.tolerance
+    fn normal_latency(&self, needs: &Needs) -> Duration {
+        self.normal_latency_of(1, needs)
+    }
+
+    /// The same, for a request of this many round `trips`.
+    pub(super) fn normal_latency_of(&self, trips: u32, needs: &Needs) -> Duration {
+        self.store.busy_latency().saturating_mul(trips) + needs.tolerance
     }
 
     /// Rule 7.
@@ -226,9 +232,12 @@ impl Window {
     fn approach_target(&mut self, now: BootInstant, sample: Sample, needs: &Needs) -> bool {
         // The queues of other clients count towards the distance, so without a bound, clients would
         // keep raising each other's targets.
-        let bound =
-            if self.is_critical(now) { CRITICAL_TARGET.of(needs.timeout) } else { needs.timeout };
-        let mut target = self.normal_latency(needs).min(bound);
+        let mut target = self.normal_latency(needs).min(needs.timeout);
+        if self.is_critical(now) {
+            target = target
+                .min(CRITICAL_TARGET.of(needs.average_timeout))
+                .min(ENDANGERS_LEASE.of(needs.max_latency));
+        }
         if sample.is_answered && sample.latency <= target {
             self.load = Load::Overloaded;
         }
@@ -249,7 +258,8 @@ impl Window {
 
     /// Rule 6. It stays critical while the store has a queue, or all clients would return at once.
     fn detect_critical_overload(&mut self, now: BootInstant, sample: Sample, needs: &Needs) {
-        let begins = sample.latency > CRITICAL_WAIT.of(needs.timeout);
+        let begins =
+            sample.latency > CRITICAL_WAIT.of(needs.average_timeout).min(needs.max_latency);
         let continues = self.is_critical(now) && sample.is_answered;
         if self.has_waited(sample) && (begins || continues) {
             self.critical_until = now + CRITICAL_PERIOD;

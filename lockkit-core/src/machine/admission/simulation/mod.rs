@@ -21,7 +21,7 @@ const SEEDS: Range<u64> = 0..20;
 
 #[test]
 fn ten_times_the_capacity_costs_only_the_excess() {
-    for seed in SEEDS {
+    for (seed, counts) in SEEDS.flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut rng = Rng::with_seed(seed);
         let capacity = rng.u32(40..400);
         let round_trip = MS(rng.u64(1..150));
@@ -31,6 +31,7 @@ fn ten_times_the_capacity_costs_only_the_excess() {
         let host = Host::new(round_trip, capacity * (trips + 1));
         let mut world = World::new(seed, clients, vec![host]);
         world.acquire_trips = Some(trips);
+        world.counts_trips = counts;
         world.load(Priority::Acquire, 0, u64::from(capacity) * 10 * 40, 0..40);
         world.load(Priority::Renewal, 0, 40, 0..40);
         world.load(Priority::Poll, 0, 20, 10..40);
@@ -145,6 +146,36 @@ fn a_longer_round_trip_fails_no_request() {
     }
 }
 
+/// Beside the polls, which take one round trip, the acquires would seem to wait in a queue.
+#[test]
+fn several_round_trips_to_a_distant_store_are_no_overload() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(TTL / 10, 1_000_000)]);
+        world.acquire_trips = Some(2);
+        world.counts_trips = true;
+        world.timeout = TTL;
+        world.load(Priority::Acquire, 0, 5 * 100, 0..100);
+        world.load(Priority::Poll, 0, 5 * 100, 0..100);
+        world.run_until(140);
+        world.assert_served(Priority::Acquire, 0..100, 5 * 100, TTL / 3);
+    }
+}
+
+/// The callers are patient, so only the leases limit the latency, and they allow this round trip.
+#[test]
+fn a_stall_of_a_distant_store_does_not_shrink_the_window_for_long() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(TTL / 10, 1_000_000)]);
+        world.timeout = TTL;
+        world.load(Priority::Acquire, 0, 20 * 40, 0..40);
+        world.load(Priority::Acquire, 0, 20 * 60, 41..101);
+        world.run_until(20);
+        world.hosts[0].busy_until = world.now + SECOND * 8;
+        world.run_until(140);
+        world.assert_served(Priority::Acquire, 41..101, 20 * 60, TTL / 9);
+    }
+}
+
 #[test]
 fn a_light_load_shows_the_distance_before_a_heavy_one_begins() {
     for seed in SEEDS {
@@ -215,16 +246,31 @@ fn a_slight_overload_delays_renewals_and_releases_only_briefly() {
 
 #[test]
 fn many_clients_use_the_capacity_of_a_small_store() {
-    for (clients, trips) in [(10, 1), (30, 1), (30, 3)] {
+    for (clients, trips, counts) in [(10, 1, false), (30, 1, false), (30, 3, false), (30, 3, true)]
+    {
         for seed in SEEDS {
             let mut world = World::new(seed, clients, vec![Host::new(MS(5), 50 * (trips + 1))]);
             world.acquire_trips = Some(trips);
+            world.counts_trips = counts;
             world.load(Priority::Acquire, 0, 25 * 5, 0..5);
             world.load(Priority::Acquire, 0, 150 * 115, 5..120);
             world.run_until(130);
             let grants = world.latencies(Priority::Acquire, 25..115).len();
             assert!(grants * 100 >= 50 * 90 * 85, "{grants} grants in 90 s to {clients} clients");
         }
+    }
+}
+
+#[test]
+fn many_clients_with_patient_callers_leave_time_for_renewals() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 60, vec![Host::new(MS(5), 50)]);
+        world.timeout = TTL;
+        world.load(Priority::Acquire, 0, 25 * 5, 0..5);
+        world.load(Priority::Acquire, 0, 150 * 115, 5..120);
+        world.load(Priority::Renewal, 0, 100, 40..120);
+        world.run_until(160);
+        world.assert_served(Priority::Renewal, 40..120, 100, TTL / 3);
     }
 }
 
@@ -357,7 +403,7 @@ fn the_wait_behind_overtaken_requests_is_not_taken_for_distance() {
     let mut policy = Policy::new();
     let call = |policy: &mut Policy<()>, sent: BootInstant, latency: Duration| {
         let id = policy.offer(sent, acquire(), || panic!("the request had to wait"));
-        policy.end(sent + latency, id, Ending::Answered);
+        policy.end(sent + latency, id, Ending::Answered, 1);
     };
     call(&mut policy, START, MS(10));
     for _ in 0..50 {
@@ -382,7 +428,7 @@ fn a_response_that_overtakes_others_does_not_raise_the_limit() {
         offer();
     }
     let newest = offer();
-    policy.end(START + MS(10), newest, Ending::Answered);
+    policy.end(START + MS(10), newest, Ending::Answered, 1);
     let has_room =
         policy.windows[0].has_room(START + MS(10), window::INITIAL, START, &policy.needs);
     assert!(!has_room, "one response has raised the limit");
@@ -393,12 +439,12 @@ fn only_an_overload_prevents_copies_for_long() {
     for (requests, is_overload) in [(1, false), (50, true)] {
         let mut policy = Policy::new();
         let first = policy.offer(START, acquire(), || ());
-        policy.end(START + MS(10), first, Ending::Answered);
+        policy.end(START + MS(10), first, Ending::Answered, 1);
         let offer = |_| policy.offer(START + SECOND, acquire(), || ());
         let ids: Vec<_> = (0..requests).map(offer).collect();
         let answered = START + SECOND * 3;
         for id in ids {
-            policy.end(answered, id, Ending::Answered);
+            policy.end(answered, id, Ending::Answered, 1);
         }
         let is_allowed = policy.allows_repeat(answered + SECOND * 2, Priority::Acquire);
         assert_eq!(is_allowed, !is_overload, "a copy after {requests} late responses");

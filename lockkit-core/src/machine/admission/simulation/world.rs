@@ -72,6 +72,8 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     /// If set, an acquire takes this many round trips, and is followed by a release.
     pub(super) acquire_trips: Option<u32>,
+    /// Whether the policy is told of those round trips.
+    pub(super) counts_trips: bool,
     /// The timeout of the acquires that are added next.
     pub(super) timeout: Duration,
     pub(super) clients: Vec<Policy<u64>>,
@@ -92,6 +94,7 @@ impl World {
             rng: Rng::with_seed(seed),
             hosts,
             acquire_trips: None,
+            counts_trips: false,
             timeout: WAIT,
             clients: (0..clients).map(|_| Policy::new()).collect(),
             wake_at: vec![None; clients],
@@ -180,7 +183,7 @@ impl World {
             let (request, id) = self.waiting.remove(&number).unwrap();
             match decision {
                 Decision::Send => self.send(request, id),
-                Decision::Discard => self.clients[client].end(self.now, id, Ending::Cancelled),
+                Decision::Discard => self.clients[client].end(self.now, id, Ending::Cancelled, 0),
             }
         }
         if let Some(at) = self.clients[client].next_timeout(self.now)
@@ -196,8 +199,11 @@ impl World {
         self.sent += 1;
         self.in_flight += 1;
         self.most_in_flight = self.most_in_flight.max(self.in_flight);
-        let trips = if request.priority() == Priority::Acquire { self.acquire_trips } else { None };
-        self.travel(request, id, trips.unwrap_or(1));
+        self.travel(request, id, self.trips_of(&request));
+    }
+
+    fn trips_of(&self, request: &Request) -> u32 {
+        self.acquire_trips.filter(|_| request.priority() == Priority::Acquire).unwrap_or(1)
     }
 
     fn travel(&mut self, request: Request, id: RequestId, trips: u32) {
@@ -216,7 +222,8 @@ impl World {
     }
 
     fn end(&mut self, mut request: Request, id: RequestId, ending: Ending) -> usize {
-        self.clients[request.client].end(self.now, id, ending);
+        let trips = if self.counts_trips { self.trips_of(&request) } else { 0 };
+        self.clients[request.client].end(self.now, id, ending, trips);
         let was_sent = ending != Ending::Cancelled;
         self.in_flight -= usize::from(was_sent);
         if ending == Ending::Answered {
