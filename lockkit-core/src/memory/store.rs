@@ -1,6 +1,5 @@
 //! The in-memory lock table. Every operation takes the current time as an argument.
 
-use std::collections::hash_map::Entry::Occupied;
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -215,22 +214,23 @@ impl Store {
         selected: impl Fn(&Held) -> bool,
         waiter: Option<Token>,
     ) -> bool {
-        let Some(entry) = self.keys.get_mut(key) else { return false };
+        // The entry usually ends up empty, and the key is then hashed only once.
+        let Some((key, mut entry)) = self.keys.remove_entry(key) else { return false };
         entry.purge(now);
         let before = entry.held.len();
         entry.held.retain(|held| !selected(held));
         entry.waiters.retain(|w| Some(w.token) != waiter);
         let removed = entry.held.len() < before;
         entry.notify_waiters();
-        self.remove_if_empty(key);
+        if !entry.is_empty() {
+            self.keys.insert(key, entry);
+        }
         removed
     }
 
     fn remove_if_empty(&mut self, key: &Key) {
-        if let Occupied(entry) = self.keys.entry(key.clone())
-            && entry.get().is_empty()
-        {
-            entry.remove();
+        if self.keys.get(key).is_some_and(Entry::is_empty) {
+            self.keys.remove(key);
         }
     }
 }

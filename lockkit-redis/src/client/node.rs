@@ -114,7 +114,8 @@ impl Node {
         encoding: &Encoding,
         checks_role: bool,
     ) -> Result<(Response, bool), BackendError> {
-        let Call { role, request, deadline, .. } = *call;
+        // Each copy of the deadline would enlarge the future of every request.
+        let Call { role, request, ref deadline, is_gated, .. } = *call;
         let mut connection = self.connection(role);
         let is_renewal = matches!(role, ConnectionRole::Renewal);
         let blocks_for = encoding.wait.map_or(Duration::ZERO, |wait| wait.timeout);
@@ -125,7 +126,7 @@ impl Node {
         if is_risky && connection.is_idle(BootInstant::now())
             || request.is_attempt() && connection.is_suspect()
         {
-            Box::pin(self.confirm_or_replace(&connection, deadline)).await?;
+            Box::pin(self.confirm_or_replace(&connection, *deadline)).await?;
         }
         // Held locks come first, so new claims do not compete for the remaining connections.
         if !request.is_attempt() && !connection.is_open() {
@@ -138,24 +139,24 @@ impl Node {
         if let Some(query) = role_query {
             commands.add_command(command(&[query.command]));
         }
-        let limits = ResponseLimits { deadline, blocks_for, is_gated: call.is_gated };
+        let limits = || ResponseLimits { deadline: *deadline, blocks_for, is_gated };
         let (mut response, confirmed) = match shared_wait {
             Some(wait) => {
-                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait, limits));
+                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait, limits()));
                 let (response, confirmed) = self.monitor(send).await?;
                 (response, Some(confirmed))
             }
-            None => (self.monitor(pin!(connection.round_trip(&commands, limits))).await?, None),
+            None => (self.monitor(pin!(connection.round_trip(&commands, limits()))).await?, None),
         };
         let demoted = match role_query.and_then(|query| Some((query, response.values.pop()?))) {
             Some((query, reply)) => {
-                let limits = ResponseLimits { is_gated: false, ..limits };
+                let limits = ResponseLimits { is_gated: false, ..limits() };
                 Box::pin(self.role_check.is_demoted(&connection, query, &reply, limits)).await?
             }
             None => false,
         };
         // The caller may block its runtime, and would then not notice the end of its connection.
-        if call.is_gated
+        if is_gated
             && matches!(role, ConnectionRole::Caller(_))
             && !self.background.is_open()
             && !self.renewals.is_open()

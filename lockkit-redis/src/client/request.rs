@@ -124,12 +124,8 @@ impl Encoding {
         let (eval, script) = self.script(script);
         let mut digits = itoa::Buffer::new();
         let count = digits.format(keys.len()).as_bytes();
-        let start = [eval, script, count];
-        let parts = start.into_iter().chain(keys.iter().chain(args).map(Vec::as_slice));
-        let size = parts.clone().map(<[u8]>::len).sum();
-        let mut command = Cmd::with_capacity(start.len() + keys.len() + args.len(), size);
-        parts.for_each(|part| command.write_arg(part));
-        self.push(commands, command);
+        let rest = keys.iter().chain(args).map(Vec::as_slice);
+        self.push(commands, command_of([eval, script, count].into_iter().chain(rest)));
     }
 
     fn push(self, commands: &mut Pipeline, next: Cmd) {
@@ -143,10 +139,13 @@ impl Encoding {
 
 /// Builds a command from its name and arguments.
 pub(crate) fn command(parts: &[&[u8]]) -> Cmd {
-    let mut command = Cmd::with_capacity(parts.len(), parts.iter().map(|part| part.len()).sum());
-    for part in parts {
-        command.arg(*part);
-    }
+    command_of(parts.iter().copied())
+}
+
+fn command_of<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Cmd {
+    let size = parts.clone().map(<[u8]>::len).sum();
+    let mut command = Cmd::with_capacity(parts.size_hint().0, size);
+    parts.for_each(|part| command.write_arg(part));
     command
 }
 
