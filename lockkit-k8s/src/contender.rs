@@ -66,6 +66,12 @@ impl K8sContender {
         }
     }
 
+    /// Starts an operation. One that was cancelled has left its count behind.
+    fn begin(&mut self, deadline: Deadline) -> Budget {
+        self.round_trips = 0;
+        Budget::new(deadline)
+    }
+
     fn count_round_trip(&mut self) {
         self.round_trips = self.round_trips.saturating_add(1);
     }
@@ -173,7 +179,7 @@ impl K8sContender {
 
     /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
     async fn extend(&mut self, ttl: Duration, deadline: Deadline) -> Result<Option<Lease>> {
-        let budget = Budget::new(deadline);
+        let budget = self.begin(deadline);
         let Some(Held { lease, fence }) = &self.held else { return Ok(None) };
         let fence = Some(*fence);
         // A request without a response may have extended the version that seems to have expired.
@@ -219,7 +225,7 @@ impl ClaimOps for K8sContender {
     }
 
     async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
-        let budget = Budget::new(deadline);
+        let budget = self.begin(deadline);
         // A failed first attempt is repeated as it was. A watch and a read for each waiter that has
         // timed out would keep an overloaded server from ever reaching the writes.
         if stage != Stage::Wait || self.first_attempt_failed {
@@ -236,7 +242,8 @@ impl ClaimOps for K8sContender {
 
     async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let (wake, _) = self.shared.notifier.subscribe(&self.name);
-        let lease = self.read(Budget::new(deadline)).await?;
+        let budget = self.begin(deadline);
+        let lease = self.read(budget).await?;
         Ok(Watched::of(lease.and_then(|lease| lease.holder()), wake))
     }
 
@@ -248,7 +255,7 @@ impl ClaimOps for K8sContender {
         if !self.may_be_stored {
             return Ok(Released::NotFound);
         }
-        let budget = Budget::new(deadline);
+        let budget = self.begin(deadline);
         let mut current = match &self.held {
             Some(held) => Some(held.lease.clone()),
             None => self.read(budget).await?,
@@ -277,7 +284,7 @@ impl ClaimOps for K8sContender {
     }
 
     async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
-        let budget = Budget::new(deadline);
+        let budget = self.begin(deadline);
         while let Some(current) = self.read(budget).await?.filter(Observed::is_held) {
             let is_resumable = |claim: &StoredClaim| {
                 from.contains(&claim.token) || claim.token == self.claim.token

@@ -195,8 +195,9 @@ impl Pair {
         self.old.contender.late_effects().max(self.new.contender.late_effects())
     }
 
+    /// Most operations use both stores at the same time.
     pub(super) fn take_round_trips(&mut self) -> u32 {
-        self.old.contender.take_round_trips().saturating_add(self.new.contender.take_round_trips())
+        self.old.contender.take_round_trips().max(self.new.contender.take_round_trips())
     }
 }
 

@@ -127,8 +127,8 @@ pub trait ClaimOps: Send + Sized + 'static {
     /// client is releasing it. A backend whose waiters read before they write can skip that read.
     fn expect_grant(&mut self) {}
 
-    /// Returns how many sequential requests the contender has sent since the last call, or zero, the default,
-    /// if it does not count them.
+    /// Returns how many sequential requests the latest operation has sent, and resets that count. Zero, the
+    /// default, means that the backend does not count them.
     ///
     /// A backend should count them if their number varies widely. Otherwise the engine takes a slow
     /// operation on a distant store for a sign of overload.
@@ -143,6 +143,9 @@ pub trait ClaimOps: Send + Sized + 'static {
 
     /// Removes a waiting claim from the store's queue, so that its next attempt joins at the end. It lets
     /// a client with many waiters keep the queue short.
+    ///
+    /// After [`join_chain`](Self::join_chain), the engine also withdraws a claim that was granted or has
+    /// followed before an older waiter. The call must then free the key, and notify its waiters.
     ///
     /// The engine repeats a call that fails before it sends another attempt. Unlike with
     /// [`release`](Self::release), a delayed copy of the request must have no effect on that attempt.

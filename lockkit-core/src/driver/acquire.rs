@@ -48,9 +48,14 @@ impl LiveClaim {
             resume_inline(state)
         };
         let waker = cx.waker();
-        let collect = |state: &mut State, now| match state.take_move(caller) {
-            Some(next) => Poll::Ready(Ok(Collected::Moved(next))),
-            None => self.collect(state, now, waker).map_ok(Collected::Held),
+        let mut span = None;
+        let collect = |state: &mut State, now| {
+            if let Some(next) = state.take_move(caller) {
+                return Poll::Ready(Ok(Collected::Moved(next)));
+            }
+            let result = ready!(self.collect(state, now, waker));
+            span = state.span.take();
+            Poll::Ready(result.map(Collected::Held))
         };
         let result = ready!(match request {
             Some(request) => ready!(self.poll_inline(request, cx, collect)),
@@ -61,7 +66,8 @@ impl LiveClaim {
             Ok(moved) => return Poll::Ready(Ok(moved)),
             Err(error) => Err(self.explain(error)),
         };
-        self.drop_span();
+        // Closing a span may log, so it must happen on the caller's thread and outside the mutex.
+        drop(span);
         Poll::Ready(result.map(|handle| Collected::Held(self.register_owner(handle))))
     }
 
@@ -121,6 +127,10 @@ impl LiveClaim {
         if self.client.is_closed() {
             state.machine.handle(now, Input::ClientClosed);
         }
+        // The queue may not have seen the grant yet, and can decline it.
+        if state.machine.joins_chain() {
+            self.sync_queue(state, now);
+        }
         let handle = match state.machine.collect(now).transpose()? {
             Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
             Some(Acquired::Reentered) => state.reentry.take(),
@@ -146,11 +156,5 @@ impl LiveClaim {
         handle.start_limits(&self.options());
         handle.live.emit(EventKind::Reentered { waiter });
         handle
-    }
-
-    /// Closing a span may log, so it must happen on the caller's thread and outside the mutex.
-    fn drop_span(&self) {
-        let span = self.state.lock().span.take();
-        drop(span);
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct LiveClaim {
     /// keep a connection open.
     pub(super) contender: Mutex<Option<Box<dyn Contender>>>,
     /// The runtime in which the claim was created.
-    pub(super) caller_runtime: Option<Id>,
+    pub(super) created_in: Option<Id>,
     /// Whether the application may have done work under any of the claim's guards.
     pub(super) used: AtomicBool,
     pub(super) wake_task: Notify,
@@ -63,6 +63,8 @@ pub(super) struct State {
     pub(super) caller: Option<Waker>,
     /// Identifies the caller, which can [change](super::exchange) while it waits.
     pub(super) caller_id: Token,
+    /// The runtime in which that caller has started its acquire.
+    pub(super) caller_runtime: Option<Id>,
     pub(super) moves: Vec<Move>,
     /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
     pub(super) span: Option<CallerSpan>,
@@ -121,6 +123,7 @@ impl LiveClaim {
                 outlasts_close: false,
                 caller: None,
                 caller_id,
+                caller_runtime,
                 moves: Vec::new(),
                 span: None,
                 notifications: None,
@@ -135,7 +138,7 @@ impl LiveClaim {
             }),
             deadline: AtomicU64::new(0),
             contender: Mutex::new(Some(contender)),
-            caller_runtime,
+            created_in: caller_runtime,
             used: AtomicBool::new(false),
             wake_task: Notify::new(),
             timer: TimerSlot::new(),

@@ -71,6 +71,7 @@ impl LiveClaim {
         ours.record_move(&other);
         theirs.record_move(self);
         swap(&mut ours.caller_id, &mut theirs.caller_id);
+        swap(&mut ours.caller_runtime, &mut theirs.caller_runtime);
         swap(&mut ours.caller, &mut theirs.caller);
         swap(&mut ours.span, &mut theirs.span);
         other.sync_timer(theirs, now, theirs.machine.next_request_at());

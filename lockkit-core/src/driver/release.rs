@@ -64,7 +64,7 @@ impl LiveClaim {
         background::running()?;
         Handle::try_current().ok().filter(|runtime| {
             runtime.runtime_flavor() == RuntimeFlavor::MultiThread
-                && self.caller_runtime == Some(runtime.id())
+                && self.created_in == Some(runtime.id())
         })
     }
 
@@ -76,7 +76,9 @@ impl LiveClaim {
                 return None;
             }
             state.machine.handle(now, Input::Release { used: self.used.load(Ordering::Acquire) });
-            if inline { self.start_inline(state, now) } else { None }
+            // After an exchange, the claim's connection may belong to the runtime of another caller.
+            let has_own_runtime = state.caller_runtime == self.created_in;
+            if inline && has_own_runtime { self.start_inline(state, now) } else { None }
         })
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::Priority;
+use super::follow::ChainState;
 use super::history::AttemptHistory;
 use super::queue::{Action, NextAttempt, Prospect, Report};
 use super::request::{Finished, InFlight};
@@ -258,21 +259,32 @@ impl Machine {
         if let Err(error) = grant.length.check_stop_margin(stop_margin, ttl) {
             return self.reject(now, error);
         }
-        if now >= grant.lease.holder_deadline(grant.length, &self.options) {
+        let deadline = grant.lease.holder_deadline(grant.length, &self.options);
+        if now >= deadline {
             let error = Error::unavailable("the grant arrived after its lease had expired");
             return self.on_error(now, sent, error);
         }
         self.history.granted = (sent, now.since(sent));
         self.chain.fence = grant.fence;
-        self.offer(grant);
+        self.offer(grant, deadline);
     }
 
-    /// Keeps `grant` for the caller to collect.
-    pub(super) fn offer(&mut self, grant: Grant) {
-        let deadline = grant.lease.holder_deadline(grant.length, &self.options);
+    /// Keeps `grant` for the caller to collect before the holder's `deadline`.
+    pub(super) fn offer(&mut self, grant: Grant, deadline: BootInstant) {
         // If the claim never had to wait, accept the grant even after the acquire timeout.
         let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
         self.phase = Phase::Granted { grant, collect_by: deadline.min(limit) };
+    }
+
+    /// Forgets a grant that the caller has not collected. The queue withdraws the claim from the store.
+    pub(super) fn decline_grant(&mut self, now: BootInstant) {
+        let Phase::Granted { .. } = self.phase else { return };
+        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options));
+        self.in_doubt.record_declined_grant();
+        self.chain = ChainState::default();
+        self.history.record_busy(None);
+        self.start_waiting();
+        self.report = Some(Report::Declined);
     }
 
     pub(super) fn on_withdrawal_result(&mut self, now: BootInstant, result: Result<()>) {

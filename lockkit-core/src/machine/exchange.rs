@@ -1,5 +1,5 @@
 //! Swaps the callers of two claims, so that a place in a FIFO store's queue can serve another caller
-//! than the one that asked for it.
+//! than the one that requested it.
 //!
 //! Every claim keeps exactly one caller. Both claims have emitted `Waiting`, so each claim token still
 //! has one event that ends its wait.
@@ -60,7 +60,7 @@ impl Machine {
         swap(&mut ours.can_withdraw, &mut theirs.can_withdraw);
 
         if let Phase::Granted { grant, .. } = self.phase {
-            self.offer(grant);
+            self.offer(grant, grant.lease.holder_deadline(grant.length, &self.options));
         }
     }
 }

@@ -28,6 +28,12 @@ impl InDoubtRequests {
         }
     }
 
+    /// Records that the granted claim counts as a waiting one again.
+    pub(super) fn record_declined_grant(&mut self) {
+        self.granted = false;
+        self.placed = true;
+    }
+
     /// When the last request failed, if any may still be pending after the release.
     ///
     /// If the release `found` a claim that no response had reported, one of the requests created it

@@ -135,6 +135,8 @@ pub(crate) enum Input {
     HandedOff,
     /// The queue of the key has scheduled the next attempt.
     NextAttempt(NextAttempt),
+    /// The claim was granted before an earlier waiter of its client, so it must go on waiting.
+    OutOfOrder,
     /// The request that is due has to wait for admission.
     Queued,
     /// The request that is due is a retry, and cannot wait any longer for the retry budget.

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! A timeout, cancellation, error or loss also leads to `Releasing`, unless the store cannot have the
-//! claim. [`Status`] describes each state.
+//! claim. A grant that has overtaken an older waiter of the client leads back to `Waiting`. [`Status`]
+//! describes each state.
 
 mod acquire;
 pub(crate) mod admission;
@@ -118,6 +119,7 @@ impl Machine {
             Input::Start => self.start(now),
             Input::HandedOff => self.start_waiting(),
             Input::NextAttempt(next_attempt) => self.schedule_attempt(next_attempt),
+            Input::OutOfOrder => self.decline_grant(now),
             Input::Queued => self.on_queued(now),
             Input::NotSent => self.on_not_sent(now),
             Input::OwnerHolds { until } => self.reenter(now, until),

@@ -170,7 +170,8 @@ impl<T> Policy<T> {
         let number = self.take_number();
         let priority = demand.rank.priority;
         let is_retry = demand.is_retry && priority != Priority::Renewal;
-        self.needs.update(now, &demand, self.windows[window_of(priority)].distance());
+        let trips = self.round_trips[priority as usize];
+        self.needs.update(now, &demand, self.windows[window_of(priority)].distance(), trips);
         let is_refused = is_retry && !(self.retries.is_empty() && self.budget.withdraw(now));
         if is_refused && !demand.can_wait {
             self.discarded = Some(waiter());

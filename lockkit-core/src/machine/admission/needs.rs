@@ -71,8 +71,15 @@ impl Needs {
         }
     }
 
-    /// A timeout below the store's `distance` does not count, because no window could meet it.
-    pub(super) fn update(&mut self, now: BootInstant, demand: &Demand, distance: Duration) {
+    /// A timeout below this many round `trips` at the store's `distance` does not count, because no window
+    /// could meet it.
+    pub(super) fn update(
+        &mut self,
+        now: BootInstant,
+        demand: &Demand,
+        distance: Duration,
+        trips: u32,
+    ) {
         let previous = (self.timeout, self.max_latency);
         let max_latency = demand.ttl / LATENCIES_PER_TTL;
         if max_latency <= self.max_latency || now >= self.until {
@@ -81,7 +88,7 @@ impl Needs {
         }
         if demand.rank.priority == Priority::Acquire {
             let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
-            if timeout >= distance {
+            if timeout >= distance.saturating_mul(trips) {
                 let sum = self.average_timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
                 self.average_timeout = sum / AVERAGED_TIMEOUTS;
             }

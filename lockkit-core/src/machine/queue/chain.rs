@@ -55,6 +55,8 @@ pub(super) struct Chain {
     released_at: Option<BootInstant>,
     /// Whether the latest holder has joined a chain, and followers can still expect to start behind it.
     is_open: bool,
+    /// No follower is added before this time.
+    suspended_until: Option<BootInstant>,
     /// When the store may last have lost or deleted claims of the client.
     ended_at: Option<BootInstant>,
 }
@@ -69,6 +71,11 @@ impl Chain {
     /// Whether a new claim could follow the latest holder.
     pub(super) fn is_open(&self) -> bool {
         self.is_open
+    }
+
+    /// Whether further followers should be stored.
+    pub(super) fn may_grow(&self, now: BootInstant) -> bool {
+        self.is_open && Some(now) >= self.suspended_until
     }
 
     pub(super) fn on_grant(&mut self, fence: Option<u64>, has_joined: bool) {
@@ -92,6 +99,11 @@ impl Chain {
 
     pub(super) fn close(&mut self) {
         self.is_open = false;
+    }
+
+    pub(super) fn suspend(&mut self, until: BootInstant) {
+        self.close();
+        self.suspended_until = Some(until);
     }
 
     /// Makes the followers that were stored before `at` ask the store, because they may be gone.

@@ -167,6 +167,12 @@ impl<T: Clone> KeyQueue<T> {
         machine: &mut Machine,
         handle: impl Fn() -> T,
     ) {
+        if let Some(waiters) = &self.waiters
+            && machine.status() == Status::Granted
+            && waiters.has_overtaken(member.id)
+        {
+            machine.handle(now, Input::OutOfOrder);
+        }
         let report = machine.report.take();
         if let Some(took) = machine.attempt_took.take() {
             self.round_trip = took;
@@ -249,6 +255,7 @@ impl<T: Clone> KeyQueue<T> {
                 waiters.on_failure(id, retry_at);
             }
             Some(Report::NotFollowed) => waiters.set_link(id, None),
+            Some(Report::Declined) => waiters.on_declined_grant(&mut cx, id),
             Some(Report::Withdrawn) => {
                 waiters.health.on_response(now);
                 waiters.on_withdrawn(now, id);
@@ -260,7 +267,7 @@ impl<T: Clone> KeyQueue<T> {
             waiters.health.on_pending_attempt(since);
         }
         if machine.in_flight.is_some_and(|request| request.operation != Operation::Follow) {
-            waiters.on_pending_attempt(&cx, id, options);
+            waiters.on_pending_attempt(&cx, id, options, machine.joins_chain());
         }
         waiters.postpone_needless_reentry(&cx, id, options);
         waiters.next_attempt(&mut cx, id)

@@ -38,6 +38,8 @@ pub(crate) enum Report {
     Failed { retry_at: BootInstant, error: Arc<Error> },
     /// The backend has not let the claim start as a follower.
     NotFollowed,
+    /// The claim was granted out of order, and must be withdrawn.
+    Declined,
     /// The claim has left the store's queue.
     Withdrawn,
     /// The caller has stopped waiting.

@@ -55,6 +55,8 @@ pub(super) struct PendingAttempt {
     pub(super) stalls_at: BootInstant,
     /// Whether the client's own claims left room for it when it was sent.
     pub(super) had_room: bool,
+    /// Whether it joins the client's chain.
+    pub(super) joins: bool,
 }
 
 impl<T> Waiter<T> {

@@ -615,6 +615,7 @@ impl ClaimOps for SingleContender {
 
     async fn withdraw(&mut self, deadline: Deadline) -> Result<()> {
         self.subscription = None;
+        self.backend.pending_token_writes.remove(self.claim.token);
         let was_in_doubt = std::mem::replace(&mut self.rollback_in_doubt, true);
         let release = self.full_release(self.claim.token);
         let (response, _) = self.call(Sender::Background, &release, deadline).await?;

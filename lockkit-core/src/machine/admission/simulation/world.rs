@@ -72,7 +72,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     /// If set, an acquire takes this many round trips, and is followed by a release.
     pub(super) acquire_trips: Option<u32>,
-    /// Whether the policy is told of those round trips.
+    /// Whether those round trips are reported to the policy.
     pub(super) counts_trips: bool,
     /// The timeout of the acquires that are added next.
     pub(super) timeout: Duration,

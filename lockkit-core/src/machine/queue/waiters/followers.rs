@@ -7,6 +7,8 @@
 //!   *join*: the first gets the key, and the store keeps the others behind it.
 //! - **It has enough followers for two round trips**, so that the next one is stored in time. It ends with
 //!   the client's [time slice](crate::machine::queue::time_slice).
+//! - **Waiters keep their order.** Each sends its attempt after the one before it. If it still reaches the
+//!   store first, its grant is *declined*: the claim is withdrawn, and no chain forms for a while.
 //! - **A follower either starts or is withdrawn**, because it keeps other clients out. All are withdrawn if
 //!   the holder does not end cleanly, or takes much longer than expected, or none of them is next.
 
@@ -31,13 +33,17 @@ const MAX_WAIT_ROUND_TRIPS: u32 = 24;
 /// The lower bound of that time, which allows for scheduling delays.
 const MIN_MAX_WAIT: Duration = Duration::from_millis(250);
 
+/// How long no chain forms after a grant was declined. That costs two round trips, so a network that
+/// always reorders the attempts takes about a tenth from the rate without chains.
+const SUSPENSION_ROUND_TRIPS: u32 = 20;
+
 impl<T> Context<'_, T> {
     /// How many waiters may have joined the client's chain, on a store without a queue.
     pub(super) fn chain_room(&self) -> usize {
         let is_holding = self.own.has_whole_key();
         let has_key = is_holding || self.own.is_releasing_for(Mode::Exclusive);
         let remaining = self.slice.remaining();
-        if !self.chain.is_open() || !has_key || remaining.is_zero() {
+        if !self.chain.may_grow(self.now) || !has_key || remaining.is_zero() {
             return 0;
         }
         self.lead().min(self.holds_in(remaining) - usize::from(is_holding)).min(MAX_CHAIN)
@@ -57,6 +63,44 @@ impl<T: Clone> Waiters<T> {
     pub(super) fn joins_chain(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> bool {
         let has_company = self.turns.len() > 1 || (cx.own.has_whole_key() && cx.chain_room() > 0);
         !self.is_fifo && waiter.can_follow && waiter.has_turn() && has_company
+    }
+
+    /// The first waiter with a turn that has not sent an attempt to join the chain.
+    fn first_to_join(&self) -> Option<(ClaimId, &Waiter<T>)> {
+        self.with_turns().find(|(id, waiter)| {
+            !waiter.attempt.is_some_and(|attempt| attempt.joins) && !self.followers.contains_key(id)
+        })
+    }
+
+    /// Wakes the waiter that may send its attempt now that those before it have.
+    pub(super) fn wake_next_to_join(&mut self, cx: &mut Context<'_, T>) {
+        let next = self.first_to_join();
+        if let Some((id, next)) = next
+            && next.can_follow
+            && self.next_to_join != Some(id)
+        {
+            cx.woken.push(next.handle.clone());
+        }
+        self.next_to_join = next.map(|(id, _)| id);
+    }
+
+    /// Whether a waiter must decline its grant, because another one is next.
+    pub(crate) fn has_overtaken(&self, id: ClaimId) -> bool {
+        self.in_order.contains(&id) && self.in_order.first() != Some(&id)
+    }
+
+    /// Lets a waiter that gets a turn overtake the older ones that have none.
+    pub(super) fn skip_to(&mut self, id: ClaimId) {
+        self.in_order.retain(|other| *other >= id || !self.queued.contains(other));
+    }
+
+    pub(crate) fn on_declined_grant(&mut self, cx: &mut Context<'_, T>, id: ClaimId) {
+        cx.chain.suspend(cx.now + cx.round_trip * SUSPENSION_ROUND_TRIPS);
+        self.followers.remove(&id);
+        self.withdraw(cx, id);
+        if let Some(waiter) = self.by_id.get_mut(&id) {
+            waiter.attempt = None;
+        }
     }
 
     /// Records that a store without a queue has placed a waiter behind a claim of this client.

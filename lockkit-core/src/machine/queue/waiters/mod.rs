@@ -73,6 +73,11 @@ pub(super) struct Waiters<T> {
     turns: BTreeSet<Turn>,
     /// Those of them that a store without a queue keeps in a chain, and when each has waited too long.
     followers: BTreeMap<ClaimId, BootInstant>,
+    /// The only waiter that may send an attempt to join that chain now.
+    next_to_join: Option<ClaimId>,
+    /// The waiters that have sent such an attempt, and have not stalled or been skipped since. They get the
+    /// key in this order.
+    in_order: BTreeSet<ClaimId>,
     places: Places,
     /// Limits the turns after a refusal, until grants or releases show that there is room again.
     max_turns: usize,
@@ -91,6 +96,8 @@ impl<T: Clone> Waiters<T> {
             deadlines: BTreeSet::new(),
             turns: BTreeSet::new(),
             followers: BTreeMap::new(),
+            next_to_join: None,
+            in_order: BTreeSet::new(),
             places: Places::new(now),
             max_turns: usize::MAX,
             history: HolderHistory::new(now),
@@ -163,6 +170,7 @@ impl<T: Clone> Waiters<T> {
 
     pub(super) fn leave(&mut self, cx: &Context<'_, T>, id: ClaimId, is_granted: bool) {
         self.followers.remove(&id);
+        self.in_order.remove(&id);
         if let Some(waiter) = self.remove(id) {
             self.overload.on_end_of_turn(cx.now, waiter.state);
             self.record_wait(cx, &waiter, is_granted);
@@ -199,6 +207,9 @@ impl<T: Clone> Waiters<T> {
         if self.is_fifo && waiter.state == WaiterState::Queued {
             waiter.place = self.places.next_number();
         }
+        if state == WaiterState::Stalled {
+            self.in_order.remove(&id);
+        }
         waiter.state = state;
         Some(self.insert(id, waiter))
     }
@@ -208,18 +219,23 @@ impl<T: Clone> Waiters<T> {
         cx: &Context<'_, T>,
         id: ClaimId,
         options: &Options,
+        joins: bool,
     ) {
         let Some(waiter) = self.by_id.get_mut(&id) else { return };
         match waiter.attempt {
             None => {
                 let had_room = !cx.own.explains_refusal(waiter.mode, self.turns.len().max(1));
-                waiter.attempt =
-                    Some(PendingAttempt { stalls_at: cx.now + stall_limit(options), had_room });
+                let stalls_at = cx.now + stall_limit(options);
+                waiter.attempt = Some(PendingAttempt { stalls_at, had_room, joins });
                 waiter.stored_after = waiter.stored_after.min(cx.now);
                 waiter.link = None;
                 waiter.due = NEVER;
                 waiter.out_of_turn_at = NEVER;
                 waiter.is_notified = false;
+                // A waiter that was skipped does not hold up those that have joined meanwhile.
+                if joins && self.in_order.last() < Some(&id) {
+                    self.in_order.insert(id);
+                }
             }
             Some(attempt) if cx.now >= attempt.stalls_at => {
                 self.move_to(id, WaiterState::Stalled);

@@ -57,10 +57,10 @@ impl<T: Clone> Waiters<T> {
             _ => follower_deadline.unwrap_or(NEVER),
         };
         // A first attempt that expects a free key would cost a follower another round trip.
-        let is_behind_own = if self.is_fifo {
-            waiter.can_follow && (!has_room || self.has_place_before(id))
+        let is_behind_own = if waiter.can_follow {
+            !has_room || self.is_behind_turn(id)
         } else {
-            !has_room
+            !has_room && !self.is_fifo
         };
         let action = if waiter.withdraw_at.is_some() {
             Action::Withdraw
@@ -69,8 +69,13 @@ impl<T: Clone> Waiters<T> {
         } else {
             Action::Attempt
         };
+        let joins_later = action == Action::Join && self.next_to_join != Some(id);
         Some(NextAttempt {
-            at: if follower_deadline.is_some() { NEVER } else { waiter.next_attempt_at(pause_end) },
+            at: if follower_deadline.is_some() || joins_later {
+                NEVER
+            } else {
+                waiter.next_attempt_at(pause_end)
+            },
             action,
             prospect,
             is_blocked: waiter.state == WaiterState::Queued || is_behind_own,
@@ -111,8 +116,10 @@ impl<T: Clone> Waiters<T> {
             while let Some((id, can_follow)) = self.next_compatible(cx) {
                 let rests = can_rest && !(can_follow && cx.chain_room() > 0);
                 let due = if rests { cx.now + DEFAULT_POLL_MIN } else { cx.now };
+                self.skip_to(id);
                 self.give_turn(cx, id, due);
             }
+            self.wake_next_to_join(cx);
         }
 
         if let Some(first) = self.first_turn().and_then(|id| self.by_id.get_mut(&id))
