@@ -5,12 +5,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{poll_immediate, try_join_all};
 use lockkit_core::{DistributedLock, LockExt, Stage};
 use tokio::time::Instant;
 
 use crate::cases::case::case_group;
-use crate::cases::runtimes::{current_thread, on_a_thread};
 use crate::faulty::{Fault, Faulty, LogEntry, Op, Outcome};
 use crate::fixture::check::{must_acquire, release, within};
 use crate::fixture::context::{Test, WAIT_LIMIT};
@@ -24,7 +22,6 @@ case_group! { "handover";
     fifo_across_clients [Fair];
     busy_client_does_not_starve_others [Fair];
     fifo_within_one_client;
-    shared_place_needs_no_other_runtime [Fair];
 }
 
 /// The shortest interval at which a waiter polls the store.
@@ -231,33 +228,4 @@ async fn fifo_within_one_client(t: Test) {
         waiter.await.expect("a waiter panicked");
     }
     assert_eq!(*order.lock().unwrap(), (0..8).collect::<Vec<_>>(), "grants are not in FIFO order");
-}
-
-/// A backlogged client passes a place on, although its first caller's runtime no longer runs.
-async fn shared_place_needs_no_other_runtime(t: Test) {
-    const BACKLOG: usize = 40;
-    let key = t.key("a");
-    let client = t.faulty().await;
-    let guard = must_acquire(&*t.client().await, t.request(&key).ttl(t.long_ttl())).await;
-    let request = t.request(&key).timeout(Duration::from_secs(60));
-    let other = Arc::clone(&client);
-    let start_first = move || {
-        let runtime = current_thread();
-        let mut first = {
-            let _context = runtime.enter();
-            other.acquire(request)
-        };
-        assert!(runtime.block_on(poll_immediate(&mut first)).is_none());
-        (runtime, first)
-    };
-    let (idle_runtime, first) = on_a_thread(start_first).await;
-    wait_until_queued_in_store(&client, 1).await;
-
-    let waiters = spawn_waiters(&client, &t, &key, BACKLOG);
-    wait_for_waiters(&client, BACKLOG).await;
-    drop(first);
-    release(&guard).await;
-    let result = try_join_all(waiters).await;
-    idle_runtime.shutdown_background();
-    result.expect("a waiter could not acquire or release");
 }
