@@ -3,12 +3,12 @@
 #
 #   compare.sh --faults redis=redis://localhost postgres=postgres://user:password@localhost/db
 #
-# Flags are those of `lockkit compare`. Without URLs it compares SQLite with what is installed here of
+# Flags are those of `lockkit compare`. Without URLs or `--lock` it compares SQLite with what is installed here of
 # Redis, etcd, ZooKeeper, PostgreSQL and MariaDB, which it starts for itself on loopback ports and ends again.
 #
 # OUT       the folder for report.json, report.md and report.html (default: lock-report)
 # BASELINE  the report.json of an earlier run; if it is there, the run fails when locks have become
-#           slower than MAX_REGRESSION (default: 50%) allows
+#           slower than MAX_REGRESSION (default: 50%) allows, or when one of its services is missing
 # LOCKKIT   the program (default: `lockkit`)
 set -euo pipefail
 
@@ -75,7 +75,7 @@ start_mariadb() {
 }
 
 urls=("$@")
-if [[ "$*" != *:* ]]; then
+if [[ "$*" != *:* && " $*" != *" --lock"[\ =]* ]]; then
     urls+=("sqlite=sqlite:$scratch/locks.db")
     # Where Debian and Ubuntu have what no `PATH` leads to.
     postgres=$(dirname "$(command -v postgres || ls /usr/lib/postgresql/*/bin/postgres 2>/dev/null | tail -n 1)")

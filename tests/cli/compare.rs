@@ -238,6 +238,34 @@ fn the_ci_script_writes_and_uses_a_baseline() {
 }
 
 #[test]
+fn the_ci_script_accepts_an_added_named_lock_but_not_a_dropped_one() {
+    let sandbox = Sandbox::new();
+    sandbox.write("lockkit.toml", "[lock.a]\nurl = 'sqlite:a.db'\n[lock.b]\nurl = 'sqlite:b.db'\n");
+    let run = |locks: &[&str]| {
+        let mut command =
+            Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/ci/compare.sh"));
+        command.args(["--duration", "100ms", "--workload", "uncontended"]).args(locks);
+        command.current_dir(sandbox.path("")).env("LOCKKIT", env!("CARGO_BIN_EXE_lockkit"));
+        sandbox.start(command.env("BASELINE", "baseline").env("MAX_REGRESSION", "1000000%")).wait()
+    };
+    let keep_as_baseline = |services: usize| {
+        std::fs::rename(sandbox.path("lock-report/report.json"), sandbox.path("baseline")).unwrap();
+        assert_eq!(report(&sandbox, "baseline")["services"].as_array().unwrap().len(), services);
+    };
+
+    assert_eq!(run(&["--lock", "a"]).code, Some(0));
+    keep_as_baseline(1);
+    let added = run(&["--lock=a", "--lock=b"]);
+    assert_eq!(added.code, Some(0), "{added:?}");
+    keep_as_baseline(2);
+    let dropped = run(&["--lock", "a"]);
+    assert!(
+        dropped.code == Some(1) && dropped.stderr.contains("b is in the baseline"),
+        "{dropped:?}"
+    );
+}
+
+#[test]
 #[ignore = "full tier: slow"]
 fn the_ci_script_starts_its_own_servers() {
     let sandbox = Sandbox::new();

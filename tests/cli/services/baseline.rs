@@ -59,6 +59,27 @@ fn a_slower_store_is_reported_and_can_fail_the_run() {
     compare(1, "--baseline baseline --max-slowdown 2");
 }
 
+/// A distant Redis is slower than a local SQLite, although its cost is lower.
+#[test]
+fn a_service_that_moves_between_redis_and_sqlite_is_compared_by_its_rate() {
+    let server = Redis::start().unwrap();
+    let proxy = Proxy::start(server.address()).unwrap();
+    proxy.delay(Toward::Client, LATENCY);
+    let cli = Cli::new("");
+    let redis = format!("stock=redis://{}", proxy.address());
+    let sqlite = "stock=sqlite:locks.db";
+    let compare = |flags: [&str; 3]| {
+        let args = "compare --duration 900ms --tasks 2 --workload contended".split(' ');
+        cli.start(&args.chain(flags).collect::<Vec<_>>()).wait_up_to(COMPARE_TIMEOUT)
+    };
+    for (before, now, is_slower) in [(&*redis, sqlite, false), (sqlite, &*redis, true)] {
+        assert_eq!(compare(["--json", "baseline", before]).code, Some(0));
+        let report = compare(["--baseline", "baseline", now]).stdout;
+        assert!(report.contains("On another backend"), "{report}");
+        assert_eq!(report.contains("SLOWER"), is_slower, "{report}");
+    }
+}
+
 #[test]
 fn a_new_warning_is_less_safe_and_reports_omit_the_address_and_password() {
     let server = Redis::start().unwrap();

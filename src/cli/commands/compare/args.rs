@@ -29,7 +29,7 @@ If a fault cannot be injected or its command fails, it is reported as not tested
 
 The cost of a cycle (acquire and release) is a ratio: its duration divided by that of the store's raw \
 lock and unlock commands, measured in the same rounds. --baseline compares costs with the JSON report \
-of an earlier run.
+of an earlier run. A service that has moved to another backend is compared only by its rate.
 
 A regression counts if it exceeds --max-regression after allowing for the noise of both runs (two \
 standard errors of the median over the rounds, plus any increase in CPU contention), and if two \
@@ -118,7 +118,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "FACTOR", value_parser = parse_factor)]
     pub(crate) max_slowdown: Option<f64>,
 
-    /// Fail if a service is not in the baseline, or its faults were not tested.
+    /// Fail if a service of the baseline is missing, or if faults were not tested.
     ///
     /// Each --fault must be tested. --faults must test a process fault, and a network fault unless
     /// the store is a local file.

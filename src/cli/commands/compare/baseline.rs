@@ -22,6 +22,9 @@ pub(super) struct Comparison {
     pub(super) now: Cost,
     /// The baseline's rate divided by the current one. Unlike the cost, it shows a slower store.
     pub(super) slowdown: f64,
+    /// Whether the backend is the same. A cost is a ratio to the raw commands of one store, so it is not
+    /// comparable with that of another.
+    pub(super) has_same_backend: bool,
 }
 
 /// A slowdown that is always reported. A busy machine or another one can explain a smaller one.
@@ -132,10 +135,10 @@ pub(super) fn compare_reports(baseline: &Report, now: &Report) -> Result<Vec<Com
     Ok(comparisons)
 }
 
-/// Returns the names of the services that are not in the baseline.
-pub(super) fn missing_services<'a>(baseline: &Report, now: &'a Report) -> Vec<&'a str> {
-    let known = |name: &&str| baseline.services.iter().any(|service| service.name == *name);
-    now.services.iter().map(|service| service.name.as_str()).filter(|name| !known(name)).collect()
+/// Returns the names of the services of `report` that `other` lacks.
+pub(super) fn only_in<'a>(report: &'a Report, other: &Report) -> Vec<&'a str> {
+    let names = report.services.iter().map(|service| service.name.as_str());
+    names.filter(|name| other.service(name).is_none()).collect()
 }
 
 fn compare_service(before: &Service, now: &Service) -> Vec<Comparison> {
@@ -149,6 +152,7 @@ fn compare_service(before: &Service, now: &Service) -> Vec<Comparison> {
             before: old.cost,
             now: new.cost,
             slowdown,
+            has_same_backend: before.capabilities.backend == now.capabilities.backend,
         })
     };
     let uncontended = comparison("uncontended", |service| &service.workloads.uncontended);
@@ -171,9 +175,12 @@ pub(super) fn keep_best(comparisons: &mut [Comparison], rerun: &[Comparison]) {
 }
 
 impl Comparison {
-    /// The relative increase in cost: 0.25 means 25% more than the baseline.
+    /// The relative increase in cost, or on another backend in the time per cycle: 0.25 means 25% more than
+    /// the baseline.
     pub(super) fn change(&self) -> f64 {
-        self.now.ratio / self.before.ratio - 1.0
+        let factor =
+            if self.has_same_backend { self.now.ratio / self.before.ratio } else { self.slowdown };
+        factor - 1.0
     }
 
     /// The relative uncertainty of the change: the noise of both runs, plus an allowance for
@@ -208,6 +215,13 @@ impl Comparison {
     pub(super) fn exceeds(&self, limit: f64) -> bool {
         self.minimum_change() > limit
     }
+
+    /// Describes the change in the rate, if the service has moved to another backend.
+    pub(super) fn describe_move(&self) -> Option<String> {
+        let Self { service, workload, slowdown, has_same_backend, .. } = self;
+        let factor = slowdown.recip();
+        (!has_same_backend).then(|| format!("{service} {workload} has {factor:.2} times the rate"))
+    }
 }
 
 impl fmt::Display for Comparison {
@@ -232,6 +246,7 @@ mod tests {
             before: cost(before),
             now: cost(now),
             slowdown: 1.0,
+            has_same_backend: true,
         }
     }
 
@@ -242,6 +257,16 @@ mod tests {
         assert!(!comparison((2.0, 1.0), (4.0, 2.0)).exceeds(0.25));
         assert!(comparison((2.0, 0.1), (4.0, 0.2)).exceeds(0.25));
         assert!(!comparison((4.0, 0.1), (2.0, 0.1)).exceeds(0.0));
+    }
+
+    #[test]
+    fn another_backend_is_compared_only_by_its_rate() {
+        let mut comparison = comparison((2.0, 0.1), (8.0, 0.1));
+        comparison.has_same_backend = false;
+        assert!(!comparison.exceeds(0.25));
+        comparison.slowdown = 4.0;
+        assert_eq!(comparison.describe_move().unwrap(), "redis contended has 0.25 times the rate");
+        assert!(comparison.exceeds(0.25));
     }
 
     #[test]

@@ -111,7 +111,7 @@ async fn measure_and_compare(
     let mut report = measure::run(args, candidates).await?;
     let Some(baseline) = baseline else { return Ok((report, Vec::new())) };
     let mut comparisons = baseline::compare_reports(baseline, &report)?;
-    for name in baseline::missing_services(baseline, &report) {
+    for name in baseline::only_in(&report, baseline) {
         stderr::print(format!(
             "the baseline has no `{name}`, so it is not checked for regressions"
         ));

@@ -2,7 +2,7 @@
 
 use lockkit_core::support::Check;
 
-use super::baseline::{Comparison, missing_services};
+use super::baseline::{Comparison, only_in};
 use super::deployment::Deployment;
 use super::fault_report::{Effect, Outcome, Trial};
 use super::report::{Report, Service};
@@ -31,8 +31,8 @@ pub(super) fn describe(
             omitted.push(format!("{name} ({})", not_done.join(", ")));
         }
     }
-    let absent = baseline.services.iter().filter(|before| now.service(&before.name).is_none());
-    omitted.extend(absent.map(|before| format!("{}, which is only in the baseline", before.name)));
+    let dropped = only_in(baseline, now).into_iter();
+    omitted.extend(dropped.map(|name| format!("{name}, which is only in the baseline")));
     let omitted = if omitted.is_empty() { "nothing".to_owned() } else { omitted.join("; ") };
     format!("Compared with the baseline: {}. Not compared: {omitted}.", compared.join("; "))
 }
@@ -45,11 +45,13 @@ fn aspects(
 ) -> (Vec<String>, Vec<String>) {
     let has_settings =
         |service: &Service| service.deployment.as_ref().is_some_and(Deployment::was_read);
+    let speed =
+        if before.capabilities.backend == now.capabilities.backend { "speed" } else { "rate" };
     let mut all = vec![
         ("capabilities".to_owned(), true),
         ("verdict".to_owned(), before.verdict.is_some()),
         ("settings".to_owned(), has_settings(before) && has_settings(now)),
-        ("speed".to_owned(), comparisons.iter().any(|each| each.service == now.name)),
+        (speed.to_owned(), comparisons.iter().any(|each| each.service == now.name)),
     ];
     if has_settings(before) && has_settings(now) {
         let lasting = Check::ALL.iter().filter(|check| !check.is_momentary());
@@ -81,8 +83,9 @@ fn aspects(
 pub(super) fn gaps(baseline: Option<&Report>, now: &Report) -> Vec<String> {
     let mut gaps = Vec::new();
     if let Some(baseline) = baseline {
-        let missing = missing_services(baseline, now);
-        gaps.extend(missing.iter().map(|name| format!("{name} is not in the baseline")));
+        // A new service has nothing to be worse than, but a dropped one escapes every check.
+        let dropped = only_in(baseline, now).into_iter();
+        gaps.extend(dropped.map(|name| format!("{name} is in the baseline, but was not measured")));
     }
     for service in &now.services {
         let name = &service.name;

@@ -26,10 +26,16 @@ pub(super) fn verdicts(
     if verdicts.is_empty() && !comparisons.is_empty() {
         verdicts.push("No regression against the baseline.".into());
     }
+    let moves: Vec<_> = comparisons.iter().filter_map(Comparison::describe_move).collect();
+    if !moves.is_empty() {
+        let moves = moves.join("; ");
+        verdicts.push(format!("On another backend than in the baseline: {moves}.").into());
+    }
     verdicts
 }
 
 pub(super) fn costs(comparisons: &[Comparison], limit: f64) -> Option<Section> {
+    let comparisons: Vec<_> = comparisons.iter().filter(|each| each.has_same_backend).collect();
     let rows = comparisons.iter().map(|comparison| {
         let alert = comparison.exceeds(limit);
         vec![
