@@ -32,7 +32,7 @@ def queries(part):
 
 dashboard = json.load(open("examples/observed/dashboard.json"))
 rules = [
-    {"record": f"query:{number}", "expr": query.replace("$__rate_interval", "5m").replace("$backend", ".*")}
+    {"record": f"query:{number}", "expr": query.replace("$__rate_interval", "5m").replace("$backend", ".*").replace("$lock", ".*")}
     for number, query in enumerate(queries(dashboard["panels"]))
 ]
 assert rules, "a dashboard without queries"

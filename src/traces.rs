@@ -13,8 +13,8 @@ use tracing::{Span, debug, error, info_span, warn};
 /// grant to the release or loss. Both are children of the caller's span, so an OpenTelemetry
 /// exporter shows them in the trace of the request that acquired the lock.
 ///
-/// The span fields are `backend`, `key`, `mode`, `fence` and, once the span ends, `outcome`. Lost
-/// locks, failed renewals and store outages are also logged as events.
+/// The span fields are `backend`, `key`, `mode`, `fence` and, once the span ends, `outcome`. A named lock
+/// adds its name as `lock`. Lost locks, failed renewals and store outages are also logged as events.
 ///
 /// Even without `Traces`, a client logs configuration warnings, lost locks and acquires that keep
 /// failing. `Traces` takes over the lost locks: it logs each one in its span, without a rate limit.
@@ -61,13 +61,14 @@ impl Traces {
         self.spans.lock().get(&claim.token).cloned().unwrap_or_else(Span::none)
     }
 
-    fn on_claim_event(&self, backend: &str, claim: &Subject, kind: &EventKind) {
+    fn on_claim_event(&self, event: &Event, claim: &Subject) {
+        let backend = event.backend;
+        let lock = event.name.as_deref();
         let key = &*redact(claim.key.as_str());
         let token = claim.token;
-        match kind {
+        match &event.kind {
             EventKind::Waiting => {
-                let span =
-                    info_span!("lock wait", backend, key, mode = %claim.mode, outcome = Empty);
+                let span = info_span!("lock wait", backend, lock, key, mode = %claim.mode, outcome = Empty);
                 self.begin(claim, span);
             }
             EventKind::Acquired { fence, .. } => {
@@ -75,6 +76,7 @@ impl Traces {
                 let span = info_span!(
                     "lock hold",
                     backend,
+                    lock,
                     key,
                     mode = %claim.mode,
                     fence = *fence,
@@ -85,29 +87,31 @@ impl Traces {
             EventKind::Reentered { waiter: Some(waiter) } => drop(self.end(*waiter, "reentered")),
             EventKind::AcquireFailed { reason, .. } => {
                 let span = self.end(token, reason);
-                debug!(parent: &span, backend, key, reason, "the lock was not acquired");
+                if !claim.is_abandoned {
+                    debug!(parent: &span, backend, lock, key, reason, "the lock was not acquired");
+                }
             }
             EventKind::AcquireCancelled { .. } => drop(self.end(token, "cancelled")),
             EventKind::RenewalFailed { error } => {
                 let span = self.span(claim);
-                warn!(parent: &span, backend, key, %error, "lock renewal failed; retrying");
+                warn!(parent: &span, backend, lock, key, %error, "lock renewal failed; retrying");
             }
             EventKind::Released { .. } => drop(self.end(token, "released")),
             EventKind::ReleaseFailed { error } => {
                 let span = self.span(claim);
-                warn!(parent: &span, backend, key, %error, "lock release failed; retrying");
+                warn!(parent: &span, backend, lock, key, %error, "lock release failed; retrying");
             }
             EventKind::ReleaseMismatch { .. } => {
                 let span = self.end(token, "mismatch");
-                warn!(parent: &span, backend, key, "the lock was no longer held at release");
+                warn!(parent: &span, backend, lock, key, "the lock was no longer held at release");
             }
             EventKind::ReleaseGivenUp { .. } => {
                 let span = self.end(token, "expired");
-                warn!(parent: &span, backend, key, "stopped retrying the release; the lock will expire");
+                warn!(parent: &span, backend, lock, key, "stopped retrying the release; the lock will expire");
             }
             EventKind::Lost { reason, .. } => {
                 let span = self.end(token, reason.reason());
-                warn!(parent: &span, backend, key, %reason, "the lock was lost");
+                warn!(parent: &span, backend, lock, key, %reason, "the lock was lost");
             }
             _ => {}
         }
@@ -121,19 +125,29 @@ impl Subscriber for Traces {
 
     fn on_event(&self, event: &Event) {
         let backend = event.backend;
+        let lock = event.name.as_deref();
         match (&event.claim, &event.kind) {
-            (Some(claim), kind) => self.on_claim_event(backend, claim, kind),
+            (Some(claim), _) => self.on_claim_event(event, claim),
             (None, EventKind::Unavailable) => {
-                error!(backend, "the lock store is unavailable");
+                error!(backend, lock, "the lock store is unavailable");
             }
             (None, EventKind::Available { after }) => {
-                warn!(backend, ?after, "the lock store is available again");
+                warn!(backend, lock, ?after, "the lock store is available again");
             }
             (None, EventKind::JobCalled { key, outcome, .. }) => {
-                debug!(backend, key = &*redact(key.as_str()), outcome, "a call of a job has ended");
+                debug!(
+                    backend,
+                    lock,
+                    key = &*redact(key.as_str()),
+                    outcome,
+                    "a call of a job has ended"
+                );
             }
             (None, EventKind::EventsDropped { count }) => {
-                warn!(backend, count, "lock events were dropped because the logger is too slow");
+                warn!(
+                    backend,
+                    lock, count, "lock events were dropped because the logger is too slow"
+                );
             }
             _ => {}
         }

@@ -372,8 +372,8 @@ impl ClaimOps for FaultyContender {
         self.inner.withdraw(deadline).await
     }
 
-    fn join_chain(&mut self) {
-        self.inner.join_chain();
+    fn join_chain(&mut self, client: Token) {
+        self.inner.join_chain(client);
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {

@@ -23,6 +23,21 @@ tests:
       - eval_time: 4m
         alertname: LocksExpire
         exp_alerts: []
+  # Two named locks share a backend, and only one of them fails.
+  - interval: 1m
+    input_series:
+      - series: 'lockkit_acquire_failed_total{backend="redis", lock="payments", reason="timeout"}'
+        values: '0+60x20'
+      - series: 'lockkit_acquire_failed_total{backend="redis", lock="cache", reason="timeout"}'
+        values: '0+0x20'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LocksAreNotAcquired
+        exp_alerts:
+          - exp_labels: {backend: redis, lock: payments, reason: timeout, severity: warning}
+            exp_annotations:
+              summary: Acquires fail with `timeout` (payments).
+              action: For `timeout`, find the hot key (`lockkit inspect KEY` shows its holder), or exclude services that use `try_acquire` from this rule. For `unavailable`, check the store.
   # One instance's view is outdated, which must not raise the alert while the job is on time.
   - interval: 1m
     input_series:

@@ -6,6 +6,7 @@ use lockkit_core::{Error, Require, Result};
 
 use super::file::{Entry, parse_capability};
 use super::named::NamedLock;
+use super::sharing::Backends;
 
 const PREFIX: &str = "LOCKKIT_LOCK_";
 const URL: &str = "_URL";
@@ -50,6 +51,7 @@ pub(super) fn apply(
         variables.into_iter().filter(|(name, value)| applies(name, value)).collect();
     let mut stems: BTreeMap<String, String> = BTreeMap::new();
     let mut locks = Vec::new();
+    let backends = Backends::default();
     for Entry { name, url, migrate_from, require } in entries {
         let stem = format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"));
         if let Some(other) = stems.insert(stem.clone(), name.clone()) {
@@ -70,7 +72,7 @@ pub(super) fn apply(
             Some(list) => parse_requirements(&variable, &list)?,
             None => require,
         };
-        let lock = NamedLock::new(name, &url, require);
+        let lock = NamedLock::new(name, &url, require, backends.clone());
         let migrate_from =
             take_url(&mut variables, &format!("{stem}{MIGRATE_FROM}"))?.or(migrate_from);
         locks.push(match migrate_from.filter(|old| old.trim() != "none") {

@@ -45,11 +45,22 @@
 //! payments.acquire("payment:lock:1001").await?.release().await
 //! # }).unwrap();
 //! ```
+//!
+//! # Connections
+//! The clients of one [`Config`] and its clones share their connections if they have the same URL. Each
+//! keeps its own owners and events, and closing one leaves the others working. They all report the
+//! warnings about the store.
+//!
+//! A client has connections of its own if its locks are [connections](crate::LeaseKind::Connection), or if
+//! it is given a [credentials provider](lockkit_core::Core::set_credentials_provider) before its first
+//! request. Those that require `failover-safe` share only with each other. To change either in your code, use
+//! [`NamedLock::open`]. After `connect`, the change applies to the shared connections.
 
 mod environment;
 mod file;
 mod named;
 mod relative_path;
+mod sharing;
 pub(crate) mod text_file;
 
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lockkit_core::{DistributedLock, Require, Result};
 
 use super::depends_on_working_directory;
+use super::sharing::Backends;
 
 const RELATIVE_PATH: &str = "the path in the URL is relative, so processes in different working \
                              directories can hold the same key at the same time; use an absolute path";
@@ -17,11 +18,12 @@ pub struct NamedLock {
     url: String,
     require: Require,
     warnings: Vec<&'static str>,
+    backends: Backends,
 }
 
 impl NamedLock {
-    pub(super) fn new(name: String, url: &str, require: Require) -> Self {
-        Self { name, url: url.trim().to_owned(), require, warnings: Vec::new() }
+    pub(super) fn new(name: String, url: &str, require: Require, backends: Backends) -> Self {
+        Self { name, url: url.trim().to_owned(), require, warnings: Vec::new(), backends }
     }
 
     /// Makes the lock a [migration](crate::migration) from the URL `old`, as `migrate_from` does.
@@ -58,23 +60,38 @@ impl NamedLock {
     }
 
     /// Creates a client and checks the requirements, without connecting. The client's
-    /// [name](lockkit_core::Core::name) is set to the lock's name.
+    /// [name](lockkit_core::Core::name) is set to the lock's name, and it may
+    /// [share its connections](crate::config#connections).
     ///
     /// # Errors
     /// [`Error::Unsupported`](crate::Error::Unsupported), listing every unmet requirement, or any
     /// error of [`open`](crate::open). The message includes the lock's name.
     pub fn open(&self) -> Result<Arc<dyn DistributedLock>> {
+        Ok(self.introduce(self.backends.client(&self.url, self.open_backend()?)))
+    }
+
+    /// Like [`open`](Self::open), for a client that stands for another process.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) fn open_unshared(&self) -> Result<Arc<dyn DistributedLock>> {
+        Ok(self.introduce(self.open_backend()?))
+    }
+
+    fn open_backend(&self) -> Result<Arc<dyn DistributedLock>> {
         let opened = crate::connect::open(&self.url).and_then(|lock| {
             self.require.enforce(lock.core())?;
             Ok(lock)
         });
-        let lock = opened.map_err(|error| error.context(&self.message_prefix()))?;
+        opened.map_err(|error| error.context(&self.message_prefix()))
+    }
+
+    /// Gives a new client the name and the warnings of this lock.
+    fn introduce(&self, lock: Arc<dyn DistributedLock>) -> Arc<dyn DistributedLock> {
         lock.core().set_name(&self.name);
         let relative = depends_on_working_directory(&self.url).then_some(&RELATIVE_PATH);
         for warning in relative.into_iter().chain(&self.warnings) {
             lock.core().warn(format!("{}: {warning}", self.message_prefix()));
         }
-        Ok(lock)
+        lock
     }
 
     /// Like [`open`](Self::open), but also pings the backend.

@@ -36,13 +36,12 @@ impl Migration {
             Side::Old.context(open_part(old, |_| Ok(())))?,
             Side::New.context(open_part(new, take_id))?,
         ];
-        let backend = clients[0].core().capabilities().name;
+        let origins = [origin_of(old, &*clients[0])?, origin_of(new, &*clients[1])?];
         let old = ConnectUrl::parse(old)?;
         let location = registry::find(&old)?.location_parameters;
         let is_ambiguous =
             id.is_none() && old.scheme() != "memory" && names_no_store(&old, location);
-        let migration =
-            Self::with_origin(clients, id.as_deref(), Some(origin(old, backend, location)))?;
+        let migration = Self::with_origins(clients, id.as_deref(), Some(origins))?;
         if is_ambiguous {
             migration.core().warn(AMBIGUOUS_ORIGIN);
         }
@@ -78,6 +77,13 @@ fn names_no_store(url: &ConnectUrl, location: &[&str]) -> bool {
     url.rest().trim_start_matches('/').is_empty() && parameters.is_empty()
 }
 
+/// Identifies the store of `client`, which has been opened from `url`.
+fn origin_of(url: &str, client: &dyn DistributedLock) -> Result<Origin> {
+    let url = ConnectUrl::parse(url)?;
+    let location = registry::find(&url)?.location_parameters;
+    Ok(origin(url, client.core().capabilities().name, location))
+}
+
 /// Identifies the store at `url`, without its credentials and settings. The address covers the
 /// servers, path and namespace. **The hashes are stored, so they must not change.**
 fn origin(url: ConnectUrl, backend: &str, location: &[&'static str]) -> Origin {
@@ -101,13 +107,13 @@ fn origin(url: ConnectUrl, backend: &str, location: &[&'static str]) -> Origin {
 mod tests {
     use super::*;
 
-    fn origin_of(url: &str) -> Origin {
+    fn redis_origin(url: &str) -> Origin {
         origin(ConnectUrl::parse(url).unwrap(), "redis", &["db"])
     }
 
     #[test]
     fn the_address_ignores_credentials_and_settings() {
-        let hash = |url| origin_of(url).address;
+        let hash = |url| redis_origin(url).address;
         // The published FNV-1a value of "a".
         assert_eq!(hash("redis://a"), 0xaf63_dc4c_8601_ec8c);
         assert_eq!(hash("rediss://u:pw@a?ttl=5s&fence_offset=7&db=1"), hash("redis://a"));
@@ -118,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_location_covers_the_backend_and_every_locating_parameter() {
-        let hash = |url: &str| origin_of(url).location;
+        let hash = |url: &str| redis_origin(url).location;
         assert_eq!(hash("rediss://u:pw@a?ttl=5s&db=1&prefix=p"), fnv1a("redis:a&prefix=p&db=1"));
         for name in NAMESPACE.iter().chain(&["db"]) {
             assert_ne!(hash(&format!("redis://a?{name}=1")), hash(&format!("redis://a?{name}=2")));

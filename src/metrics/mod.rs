@@ -36,7 +36,7 @@ const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 /// | Metric | Description |
 /// | --- | --- |
 /// | `lockkit_wait_seconds` (histogram) | Duration of acquires, successful or not |
-/// | `lockkit_acquire_failed_total{reason}` | Failed acquires: `timeout` if the key was busy, `cancelled` if the claim [was cancelled](crate::EventKind::AcquireCancelled), otherwise the error's [`reason`](crate::Error::reason) |
+/// | `lockkit_acquire_failed_total{reason}` | Failed calls: `timeout` if the key was busy, `cancelled` if the claim [was cancelled](crate::EventKind::AcquireCancelled), otherwise the error's [`reason`](crate::Error::reason) |
 /// | `lockkit_hold_seconds` (histogram) | How long claims were held |
 /// | `lockkit_expired_total` | Claims that expired instead of being released |
 /// | `lockkit_renewals_total{outcome}` | Renewals: `ok` or `failed` |
@@ -52,7 +52,8 @@ const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 /// | `lockkit_job_next_due_timestamp_seconds{key}` (gauge) | Its oldest occurrence or period without a success, as of that call |
 /// | `lockkit_job_skipped_occurrences_total{key}` | Occurrences that will never run |
 ///
-/// Every metric has a `backend` label. Install the recorder first: earlier events are not counted.
+/// Every metric has a `backend` label. That of a named lock, or of a client with a
+/// [name](lockkit_core::Core::set_name), also has the label `lock`. Install the recorder first: earlier events are not counted.
 ///
 /// ```
 /// use lockkit::{LockExt, Metrics, connect};
@@ -101,7 +102,7 @@ impl Metrics {
     }
 
     fn labels(&self, event: &Event) -> Vec<Label> {
-        let mut labels = vec![("backend", event.backend.into())];
+        let mut labels = client_labels(event);
         if self.by_key
             && let Some(claim) = &event.claim
         {
@@ -112,16 +113,15 @@ impl Metrics {
 
     /// Registers the failure counters with a value of zero. Prometheus computes no increase for the
     /// first sample of a series, so alerts would otherwise miss the first failure.
-    fn init_failure_counters(&self, labels: &[Label]) {
+    fn init_failure_counters(&self, event: &Event, labels: &[Label]) {
         if self.initialized.swap(true, Ordering::Relaxed) && !self.by_key {
             return;
         }
         for name in [EXPIRED, MISMATCH] {
             count(name, labels, 0);
         }
-        // These counters have only the `backend` label.
         for name in [UNAVAILABLE, NOT_SENT] {
-            count(name, &labels[..1], 0);
+            count(name, &client_labels(event), 0);
         }
         for reason in LossReason::REASONS {
             let mut labels = labels.to_vec();
@@ -168,7 +168,7 @@ impl Metrics {
         self.unavailable.store(downtime.since.is_some(), Ordering::Release);
         let unreported = total.as_secs().saturating_sub(downtime.reported_secs);
         downtime.reported_secs += unreported;
-        count(UNAVAILABLE, &[("backend", event.backend.into())], unreported);
+        count(UNAVAILABLE, &client_labels(event), unreported);
     }
 }
 
@@ -196,14 +196,21 @@ fn describe_all() {
     describe(Kind::Counter, JOB_SKIPPED, "Occurrences of a schedule that will never run.");
 }
 
+fn client_labels(event: &Event) -> Vec<Label> {
+    let mut labels = vec![("backend", event.backend.into())];
+    labels.extend(event.name.as_ref().map(|name| ("lock", name.to_string().into())));
+    labels
+}
+
 fn key_label(key: &Key) -> Label {
     ("key", redact(key.as_str()).into_owned().into())
 }
 
 /// Jobs always have a `key` label, because their times cannot be aggregated.
 fn job_labels(event: &Event, key: &Key) -> Vec<Label> {
-    let backend = ("backend", event.backend.into());
-    vec![backend, key_label(key)]
+    let mut labels = client_labels(event);
+    labels.push(key_label(key));
+    labels
 }
 
 fn record_job_call(labels: &[Label], outcome: &'static str, times: [Option<SystemTime>; 2]) {
@@ -240,11 +247,13 @@ impl Subscriber for Metrics {
             observe(HOLD, &labels, held.as_secs_f64());
             adjust_gauge(HELD, &labels, -1.0);
         };
+        let is_abandoned = event.claim.as_ref().is_some_and(|claim| claim.is_abandoned);
         match &event.kind {
+            _ if is_abandoned => adjust_gauge(WAITING, &labels, -1.0),
             EventKind::Waiting => adjust_gauge(WAITING, &labels, 1.0),
             EventKind::Acquired { after_waiting, waited: time, .. } => {
                 record_wait(*after_waiting, *time);
-                self.init_failure_counters(&labels);
+                self.init_failure_counters(event, &labels);
                 adjust_gauge(HELD, &labels, 1.0);
             }
             EventKind::Reentered { waiter: Some(_) } => adjust_gauge(WAITING, &labels, -1.0),

@@ -33,6 +33,19 @@ impl AdminOps for MigrationAdmin {
         self.stores.inspect(key, deadline).await
     }
 
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        let ([old, new], source) = tokio::try_join!(
+            self.stores.on_both(deadline, |admin| admin.holders(keys)),
+            self.stores.optional_source(deadline)
+        )?;
+        Ok(old.into_iter().zip(new).map(|both| self.stores.merge(both.into(), source)).collect())
+    }
+
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        let [old, new] = self.stores.on_both(deadline, |admin| admin.held(keys)).await?;
+        Ok(old.into_iter().zip(new).map(|(old, new)| old || new).collect())
+    }
+
     async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Deadline) -> Result<Page> {
         self.stores.list(prefix, from).await
     }
@@ -61,6 +74,10 @@ impl AdminOps for MigrationAdmin {
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         self.stores.on_both(deadline, |admin| admin.raise_watermark(name, value)).await.map(drop)
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        self.stores.on_both(deadline, |admin| admin.raise_watermarks(raises)).await.map(drop)
     }
 
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
@@ -96,12 +113,16 @@ impl Stores {
         if self.has_tokens() { self.read_source(deadline).await.map(Some) } else { Ok(None) }
     }
 
-    /// Prefers the store that issues the fencing tokens, because every client holds the key there.
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
         let (holders, source) = tokio::try_join!(
             self.on_both(deadline, |admin| admin.inspect(key)),
             self.optional_source(deadline)
         )?;
+        Ok(self.merge(holders, source))
+    }
+
+    /// Prefers the store that issues the fencing tokens, because every client holds the key there.
+    fn merge(&self, holders: [Option<Holder>; 2], source: Option<TokenSource>) -> Option<Holder> {
         let side = source.map_or(Side::New, |source| source.store);
         let [mut preferred, other] = [side, side.other()].map(|side| side.of(holders.clone()));
         let fence = source.zip(preferred.as_ref().and_then(|holder| holder.fence));
@@ -118,13 +139,13 @@ impl Stores {
             holder.waiting =
                 [holder.waiting, other.waiting].into_iter().flatten().reduce(usize::saturating_add);
         }
-        Ok(preferred.or(other).map(|mut holder| {
+        preferred.or(other).map(|mut holder| {
             holder.fence = fence;
             if !self.capabilities.fair {
                 holder.waiting = None;
             }
             holder
-        }))
+        })
     }
 
     /// Lists the old store and then the new one, so most keys appear twice. A cursor is `o` or `n`

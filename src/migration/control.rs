@@ -25,7 +25,7 @@ impl Migration {
     ///
     /// # Errors
     /// [`Error::Configuration`] if both clients use the same locks, only one store has the record,
-    /// or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an
+    /// the old store has that of another migration, or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an
     /// acquire or of [`raise_watermark`](lockkit_core::Administrator::raise_watermark).
     ///
     /// # Cancel safety
@@ -67,10 +67,19 @@ impl Migration {
         self.switch_to(Some(Side::Old)).await
     }
 
+    /// Whether the new store issues the fencing tokens. Unlike a check, it writes nothing.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) async fn is_cut_over(&self) -> Result<bool> {
+        Ok(self.stores.read_source(self.core().background_deadline()).await?.store == Side::New)
+    }
+
     async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
         self.stores.on_both(self.request_deadline(), Administrator::ping).await?;
         for side in [Side::Old, Side::New] {
             self.store(side).core().await_short_grace_period().await;
+        }
+        if self.stores.has_tokens() {
+            self.stores.refuse_shared_record(self.request_deadline()).await?;
         }
         if target == Some(Side::Old) && self.stores.has_tokens() {
             self.require_cut_over().await?;

@@ -28,7 +28,8 @@ impl Migration {
     ///
     /// Migrations with the same `id` share a cut-over record if they share the namespace (prefix,
     /// path or table) of either store. Set it if several applications use one namespace, but migrate
-    /// at different times. Clients from [`open`](Self::open) need it only for the old namespace.
+    /// at different times. Clients from [`open`](Self::open) distinguish pairs of stores, and
+    /// [`check`](Self::check) fails if they need it.
     ///
     /// # Errors
     /// [`Error::Configuration`](crate::Error::Configuration) if `id` is too long, or the new client's
@@ -38,13 +39,13 @@ impl Migration {
         new: Arc<dyn DistributedLock>,
         id: Option<&str>,
     ) -> Result<Self> {
-        Self::with_origin([old, new], id, None)
+        Self::with_origins([old, new], id, None)
     }
 
-    pub(crate) fn with_origin(
+    pub(crate) fn with_origins(
         [old, new]: [Arc<dyn DistributedLock>; 2],
         id: Option<&str>,
-        origin: Option<Origin>,
+        origins: Option<[Origin; 2]>,
     ) -> Result<Self> {
         let mut settings = new.core().settings().clone();
         // Starting a migration must not take away a margin that the application relies on.
@@ -53,7 +54,7 @@ impl Migration {
         settings.stop_margin = settings.stop_margin.max(old_margin);
         // The cut-over record determines the offset.
         settings.fence_offset = FenceOffset::ZERO;
-        let stores = Arc::new(Stores::new([old, new], id, origin)?);
+        let stores = Arc::new(Stores::new([old, new], id, origins)?);
         let parts = Side::BOTH.map(|side| (side.label(), stores.client(side).core()));
         let core = Core::combined(stores.capabilities.clone(), settings, &parts);
         core.check_settings()?;
@@ -64,6 +65,14 @@ impl Migration {
             );
         }
         Ok(Self { core, stores })
+    }
+
+    /// Whether a client of 0.1.5 that migrates like `other` would follow this one's cut-over, although it
+    /// has another new store.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) fn collides_with(&self, other: &Self) -> bool {
+        let [ours, theirs] = [&self.stores, &other.stores];
+        ours.has_tokens() && theirs.has_tokens() && ours.record.collides_with(&theirs.record)
     }
 
     /// Returns the client of one store, for diagnostics. Its locks do not cover the other store.

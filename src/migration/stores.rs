@@ -41,13 +41,13 @@ impl Stores {
     pub(super) fn new(
         clients: [Arc<dyn DistributedLock>; 2],
         id: Option<&str>,
-        origin: Option<Origin>,
+        origins: Option<[Origin; 2]>,
     ) -> Result<Self> {
         let [old, new] = clients.each_ref().map(|client| client.core().capabilities());
         Ok(Self {
             capabilities: capabilities::common(old, new),
             clients,
-            record: Record::new(id, origin)?,
+            record: Record::new(id, origins)?,
             new_is_failing: AtomicBool::new(false),
             latencies: Default::default(),
         })
@@ -189,6 +189,37 @@ impl Stores {
         )))
     }
 
+    /// Fails if the old store's copy of the record belongs to a migration to another store. Clients of 0.1.5
+    /// follow that copy whichever pair has written it, so two pairs cannot share it.
+    pub(super) async fn refuse_shared_record(&self, deadline: Deadline) -> Result<()> {
+        let stored = Side::Old.of(self.administer(deadline)).watermark(&self.record.name).await;
+        self.refuse_if_foreign(Side::Old.context(stored)?, deadline).await
+    }
+
+    async fn refuse_if_foreign(&self, record: u64, deadline: Deadline) -> Result<()> {
+        if !self.is_recorded(self.source(record)?)
+            || !self.record.is_foreign(self.administer(deadline), record).await?
+        {
+            return Ok(());
+        }
+
+        let mut message = format!(
+            "the cut-over record `{}` of the old store belongs to a migration to another store; add \
+             `migration_id=NAME` to the new URL of this one, on every instance",
+            self.record.name.redacted()
+        );
+        // A new name has no record, so the tokens would fall.
+        let own = self.read_source(deadline).await?;
+        if self.is_recorded(own) {
+            message = format!(
+                "{message}; this one already adds an offset to its tokens, so also add \
+                 `fence_offset={}`, and run `--cut-over` with that URL before you roll it out",
+                own.offset
+            );
+        }
+        Err(Error::configuration(message))
+    }
+
     /// Checks that the record can be written and that the stores agree on it, without changing it.
     pub(super) async fn check_record(&self, deadline: Deadline) -> Result<TokenSource> {
         self.write_record(0, deadline).await?;
@@ -218,8 +249,10 @@ impl Stores {
         let configured = target.of([FenceOffset::ZERO, self.configured_offset(Side::New)]);
         if target != current.store || configured > current.offset {
             let latest = current.offset.apply(current.store.of(fences))?;
-            self.write_record(TokenSource::above(latest, target, configured)?.record(), deadline)
-                .await?;
+            let record = TokenSource::above(latest, target, configured)?.record();
+            // Another migration may have been interrupted while it wrote the same value.
+            self.refuse_if_foreign(record, deadline).await?;
+            self.write_record(record, deadline).await?;
         }
         self.confirm_source(deadline).await
     }

@@ -10,6 +10,7 @@ mod compare;
 mod containers;
 mod contention;
 mod descendants;
+mod doctor_file;
 mod escapes;
 mod exits;
 mod generate;

@@ -96,3 +96,33 @@ fn unusable_migrations_are_rejected() {
         assert!(output.stderr.contains(expected), "{output:?}");
     }
 }
+
+#[test]
+fn two_locks_that_leave_one_store_need_a_migration_id() {
+    let sandbox = Sandbox::new();
+    let old = sandbox.url();
+    let configure = |jobs: &str| {
+        let lock = |name, new: &str| {
+            let new = sandbox.path(new);
+            format!("[lock.{name}]\nurl = 'sqlite:{}'\nmigrate_from = '{old}'\n", new.display())
+        };
+        sandbox.write("lockkit.toml", &(lock("payments", "a.db") + &lock("jobs", jobs)));
+    };
+    let migrate = |code, name, flags: &[&str]| {
+        expect(&sandbox, code, &[&["migrate", "--lock", name], flags].concat(), &[])
+    };
+
+    configure("b.db");
+    for flags in [&[][..], &["--cut-over"]] {
+        let refusal = migrate(64, "payments", flags).stderr;
+        assert!(refusal.contains("`jobs`") && refusal.contains("migration_id"), "{refusal}");
+    }
+    // Locks with the same pair of stores are cut over together.
+    configure("a.db");
+    migrate(0, "payments", &[]);
+
+    configure("b.db?migration_id=jobs");
+    migrate(0, "payments", &["--cut-over"]);
+    assert!(migrate(0, "jobs", &[]).stdout.contains("has not taken place"));
+    assert!(fence(&sandbox, &["--lock", "jobs"]) < fence(&sandbox, &["--lock", "payments"]));
+}

@@ -67,6 +67,7 @@ impl Simulation {
     fn client_with(&self, lease: LeaseKind, failing_keys: Vec<&'static str>) -> Client {
         let mut capabilities = self.store.core().capabilities().clone();
         capabilities.lease = lease;
+        capabilities.distributed = true;
         let core = core_on_clock_of(self.store.core(), capabilities, Settings::default());
         Client { simulation: self.clone(), core, failing_keys }
     }
@@ -138,6 +139,25 @@ impl AdminOps for Client {
 
     async fn raise_watermark(&self, name: &Key, value: u64, _: Deadline) -> Result<()> {
         self.send(self.simulation.store.administer().raise_watermark(name, value)).await
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], _: Deadline) -> Result<()> {
+        self.send(self.simulation.store.administer().raise_watermarks(raises)).await
+    }
+
+    async fn raise_watermark_from(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        _: Deadline,
+    ) -> Result<bool> {
+        let store = self.simulation.store.administer();
+        self.send(store.raise_watermark_from(name, expected, value)).await
+    }
+
+    async fn held(&self, keys: &[Key], _: Deadline) -> Result<Vec<bool>> {
+        self.send(self.simulation.store.administer().held(keys)).await
     }
 
     async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Deadline) -> Result<Page> {
@@ -290,6 +310,55 @@ async fn a_job_succeeds_once_and_is_never_listed_as_crashed() {
     }
     for state in [JobState::Running, JobState::Failed] {
         assert!(seen.contains(&state), "no seed produced {state:?}");
+    }
+}
+
+/// From the second period on, a call records its attempt beside its conclusive read. The callers wait for
+/// the key, so most of them have read the record before another one ran the job.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_comes_too_late_leaves_the_record_of_the_run() {
+    for seed in 0..SEEDS / 2 {
+        let simulation = &Simulation::new(seed);
+        let work = &Work::default();
+        let call = async |client: Client| {
+            simulation.pause(300).await;
+            let request = || Request::new("job").timeout(MINUTE);
+            while client
+                .once_per(request(), MINUTE * 60, |_| work.run(simulation, 0))
+                .await
+                .is_err()
+            {}
+        };
+        for period in 1..=3 {
+            join_all([(); 3].map(|()| call(simulation.client()))).await;
+            assert_eq!(work.successes(), period, "seed {seed}: runs");
+            let state = simulation.store.jobs("").await.unwrap()[0].state;
+            assert_eq!(state, JobState::Succeeded, "seed {seed}");
+            sleep(MINUTE * 60).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_sets_of_keys_neither_deadlock_nor_overlap() {
+    const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+    for seed in 0..SEEDS {
+        let simulation = &Simulation::new(seed);
+        let works = &KEYS.map(|_| Work::default());
+        let hold = async |client: &Client| {
+            let chosen: Vec<_> = (0..KEYS.len()).filter(|_| simulation.below(3) > 0).collect();
+            let requests =
+                chosen.iter().map(|index| Request::new(KEYS[*index]).timeout(MINUTE * 5));
+            let guards = client.all(requests).await;
+            let _guards = guards.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            join_all(chosen.iter().map(|index| works[*index].run(simulation, 0))).await;
+        };
+        let clients = [(); 3].map(|()| simulation.client());
+        join_all(clients.iter().cycle().take(6).map(hold)).await;
+
+        // Well within the TTL, so only a release can have freed the keys.
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(simulation.store.list("", None).await.unwrap().keys, [], "seed {seed}");
     }
 }
 

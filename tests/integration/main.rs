@@ -21,6 +21,7 @@ mod migration;
 #[cfg(all(feature = "redis", feature = "cp", feature = "postgres", feature = "mysql"))]
 mod migration_servers;
 #[cfg(feature = "testing")]
+mod named_locks;
 mod recipe_failures;
 mod registry;
 #[cfg(all(feature = "redis", feature = "postgres"))]
@@ -29,6 +30,7 @@ mod replacing;
 mod schedule;
 #[cfg(feature = "testing")]
 mod secrets;
+mod several_keys;
 mod stop_margin;
 #[cfg(feature = "testing")]
 mod test_lock;

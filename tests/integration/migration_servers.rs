@@ -202,3 +202,86 @@ async fn the_record_of_an_earlier_version_keeps_its_phase() {
         assert_eq!(stores.side("?db=2").await, Side::Old);
     }
 }
+
+/// Migrations from one store to several.
+struct Departures {
+    old: String,
+    /// Keeps the stores alive.
+    clients: [Arc<dyn DistributedLock>; 3],
+}
+
+impl Departures {
+    fn new() -> Self {
+        let old = format!("memory:departures-{}", fastrand::u64(..));
+        let clients = ["", "-a", "-b"].map(|end| lockkit::open(&format!("{old}{end}")).unwrap());
+        Self { old, clients }
+    }
+
+    fn to(&self, new: &str) -> Migration {
+        Migration::open(&format!("migrate:{0}|{0}-{new}", self.old)).unwrap()
+    }
+
+    /// Deletes the watermarks that start with `prefix` from one store.
+    async fn lose(&self, store: usize, prefix: &str) {
+        let store = &self.clients[store];
+        for name in store.administer().list_watermarks(prefix).await.unwrap() {
+            store.administer().remove_watermark(&name).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cut_over_belongs_to_its_pair_of_stores() {
+    let stores = Departures::new();
+    assert_eq!(stores.to("b").check().await.unwrap().unwrap().store, Side::Old);
+    let offset = stores.to("a").cut_over().await.unwrap().unwrap().offset.get();
+
+    // Either store of the pair can restore the record, with its attribution.
+    for lost in [None, Some(0), Some(1)] {
+        if let Some(store) = lost {
+            stores.lose(store, "migration").await;
+        }
+        assert!(fence(&stores.to("a")).await > offset, "the pair missed its cut-over: {lost:?}");
+        assert!(fence(&stores.to("b")).await < offset, "another pair followed it: {lost:?}");
+    }
+
+    let other = stores.to("b");
+    for result in [other.check().await, other.cut_over().await, other.roll_back().await] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("another store") && error.contains("migration_id"), "{error}");
+    }
+    assert!(fence(&other).await < offset);
+    assert!(other.core().warnings().iter().any(|warning| warning.contains("ignores")));
+    assert!(stores.to("b?migration_id=b").cut_over().await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_store_can_be_left_for_another_after_a_rollback() {
+    let stores = Departures::new();
+    stores.to("a").cut_over().await.unwrap();
+    let offset = stores.to("a").roll_back().await.unwrap().unwrap().offset;
+
+    let old = &stores.old;
+    let second = Migration::open(&format!("migrate:{old}?fence_offset={offset}|{old}-b")).unwrap();
+    assert!(second.cut_over().await.unwrap().unwrap().offset > offset);
+}
+
+#[tokio::test]
+async fn a_record_without_an_attribution_counts_for_every_pair() {
+    let stores = Departures::new();
+    let offset = stores.to("a").cut_over().await.unwrap().unwrap().offset.get();
+    stores.lose(0, "migration>").await;
+    assert!(fence(&stores.to("b")).await > offset);
+}
+
+#[tokio::test]
+async fn a_client_that_spells_its_redis_urls_differently_follows_the_cut_over() {
+    let server = Redis::start().unwrap();
+    let migration = |host: &str| {
+        let url = format!("redis://{host}:{}", server.port());
+        Migration::open(&format!("migrate:{url}/1|{url}/2")).unwrap()
+    };
+    let offset = migration("127.0.0.1").cut_over().await.unwrap().unwrap().offset.get();
+    assert!(fence(&migration("localhost")).await > offset);
+    assert_eq!(migration("localhost").check().await.unwrap().unwrap().store, Side::New);
+}

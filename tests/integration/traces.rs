@@ -84,6 +84,7 @@ async fn lock_spans_are_children_of_the_callers_span() {
 
     let faulty = Faulty::new(Arc::new(Memory::new()));
     let lock: Arc<dyn DistributedLock> = faulty.clone();
+    lock.core().set_name("stock");
     lock.subscribe(Traces::new());
     let mut events = lock.core().events();
     let flush = async || assert!(lock.core().flush_events(Duration::from_secs(10)).await);
@@ -97,6 +98,9 @@ async fn lock_spans_are_children_of_the_callers_span() {
     holder.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     flush().await;
+    let is_named =
+        |span: &RecordedSpan| span.fields.get("lock").is_some_and(|name| name == "stock");
+    assert_eq!(exporter.0.lock().unwrap().values().filter(|span| is_named(span)).count(), 3);
     let mut summaries = exporter.spans_for("async");
     assert_eq!(summaries.remove(0), ("lock hold", None, "released".to_owned()), "the first holder");
     assert_eq!(summaries, hold_and_wait_spans("request"));

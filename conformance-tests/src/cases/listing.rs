@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Cursor, Mode};
+use lockkit_core::{Cursor, Error, Holder, Key, LockExt, Mode};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{must_acquire, release};
@@ -16,6 +16,7 @@ case_group! { "list";
     special_characters_round_trip [Inspection];
     expired_claim_is_not_listed [Inspection Expires];
     key_with_a_waiter_is_listed_once [Inspection];
+    holders_agree_with_inspection(modes) [Inspection];
     more_than_a_page [Inspection ManyClaims] heavy long;
 }
 
@@ -103,6 +104,47 @@ async fn key_with_a_waiter_is_listed_once(t: Test) {
     };
     let (next, ()) = tokio::join!(must_acquire(&*b, t.request(&key)), list_then_release);
     release(&next).await;
+}
+
+async fn holders_agree_with_inspection(t: Test, mode: Mode) {
+    let names = ["unused", "held", "released", "é ' \\"].map(|name| t.key(name));
+    let keys = names.each_ref().map(|name| Key::new(name).expect("invalid key"));
+    let holder = t.client().await;
+    let reader = t.client().await;
+    let mut guards = Vec::new();
+    for name in &names[1..] {
+        let request = t.request_with_mode(name, mode).ttl(t.long_ttl()).label(name);
+        guards.push(must_acquire(&*holder, request).await);
+    }
+    release(&guards[1]).await;
+
+    // The times change between two reads.
+    let summary = |holder: Holder| {
+        let known = [holder.held_for, holder.claimed_ago, holder.expires_in].map(|it| it.is_some());
+        (
+            holder.mode,
+            holder.fence,
+            holder.token,
+            holder.label,
+            holder.holders,
+            holder.waiting,
+            known,
+        )
+    };
+    let holders = reader.administer().holders(&keys).await.expect("failed to read the holders");
+    let expected = [false, true, false, true];
+    assert!(holders.iter().map(Option::is_some).eq(expected), "{holders:?}");
+    for (key, holder) in keys.iter().zip(holders) {
+        let inspected = reader.inspect(key).await.expect("inspect failed");
+        assert_eq!(holder.map(summary), inspected.map(summary));
+    }
+    match reader.administer().held(&keys).await {
+        Err(Error::Unsupported(_)) => {}
+        held => assert_eq!(held.expect("failed to read the keys"), expected),
+    }
+    for guard in &guards {
+        release(guard).await;
+    }
 }
 
 /// More keys than any backend scans for one page.

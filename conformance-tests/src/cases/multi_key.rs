@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Error, Guards, LockExt, LossReason, Mode, all};
+use futures_util::future::join_all;
+use lockkit_core::{Error, Guard, Guards, LockExt, LossReason, Mode, Stage, all};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
-use crate::faulty::{Fault, Faulty, Op};
+use crate::faulty::{Fault, Faulty, LogEntry, Op};
 use crate::fixture::check::{
     acquire_within, assert_busy, assert_excludes, assert_free, assert_safe, expect_error,
     expect_lost, must_acquire, release, timed, within,
@@ -22,6 +23,8 @@ use crate::fixture::timing::check_elapsed;
 case_group! { "multi_key";
     acquired_and_released_together;
     none_is_held_when_one_is_busy;
+    later_keys_stay_free_while_it_waits;
+    is_served_under_steady_traffic heavy;
     one_timeout_covers_all_keys engine;
     opposite_orders_do_not_deadlock heavy;
     duplicate_or_invalid_keys_are_rejected engine;
@@ -87,6 +90,68 @@ async fn none_is_held_when_one_is_busy(t: Test) {
         .await;
     }
     release(&guard).await;
+}
+
+/// Holding a later key during the wait could deadlock with the holder of the busy one.
+async fn later_keys_stay_free_while_it_waits(t: Test) {
+    let keys = ["a", "b", "c", "d", "e"].map(|name| t.key(name));
+    let waiter = t.faulty().await;
+    let rival = t.client().await;
+    let busy = must_acquire(&*rival, t.request(&keys[2]).ttl(t.long_ttl())).await;
+
+    // The keys that the call gives up must not be kept for this long.
+    let min_hold = |key: &String| if *key > keys[2] { t.long_ttl() } else { Duration::ZERO };
+    let request = |key: &String| t.request(key).ttl(t.long_ttl()).min_hold(min_hold(key));
+    let take_later_keys = async {
+        let is_waiting =
+            |entry: &LogEntry| entry.key.as_str() == keys[2] && entry.op != Op::Attempt(Stage::Try);
+        let waits = waiter.logged(|log| log.iter().any(is_waiting));
+        within(WAIT_LIMIT, "the call waits for the busy key", waits).await;
+        for key in &keys[..2] {
+            assert_busy(&*rival, t.request(key), "an earlier key is kept").await;
+        }
+        for key in &keys[3..] {
+            let limit = t.max_wake_latency() + SLACK;
+            release(&acquire_within(&*rival, t.request(key), limit, "a later key is free").await)
+                .await;
+        }
+        release(&busy).await;
+    };
+    let (guards, ()) =
+        tokio::join!(LockExt::all(&*waiter, keys.iter().map(request)), take_later_keys);
+
+    let guards = guards.expect("failed to acquire all keys");
+    assert!(guards.iter().map(|guard| guard.key().as_str()).eq(&keys), "the keys are out of order");
+    guards.iter().for_each(Guard::skip_min_hold);
+    guards.release().await.expect("failed to release all keys");
+}
+
+/// The keys are never free together.
+async fn is_served_under_steady_traffic(t: Test) {
+    let keys = ["a", "b", "c", "d"].map(|name| t.key(name));
+    let sections: [CriticalSection; 4] = Default::default();
+    let client = t.client().await;
+    let rivals = t.clients(2).await;
+    let keep_busy = async |(rival, index): (&Client, usize)| loop {
+        let guard = must_acquire(&**rival, t.request(&keys[index]).timeout(WAIT_LIMIT)).await;
+        let inside = sections[index].enter();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        drop(inside);
+        release(&guard).await;
+    };
+    let traffic = rivals.iter().flat_map(|rival| (0..keys.len()).map(move |index| (rival, index)));
+    let take_all = async {
+        for _ in 0..3 {
+            let requests = keys.iter().map(|key| t.request(key).timeout(WAIT_LIMIT));
+            let guards = client.all(requests).await.expect("the call starved");
+            drop(sections.each_ref().map(CriticalSection::enter));
+            guards.release().await.expect("failed to release all keys");
+        }
+    };
+    tokio::select! {
+        () = take_all => {}
+        _ = join_all(traffic.map(keep_busy)) => {}
+    }
 }
 
 async fn one_timeout_covers_all_keys(t: Test) {

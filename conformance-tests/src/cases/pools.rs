@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use lockkit_core::{Error, Guard, LockExt, Mode, Request, Stage};
+use lockkit_core::{Error, EventKind, Guard, LockExt, Mode, Request, Stage};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::multi_key::delayed_client;
 use crate::cases::case::case_group;
-use crate::faulty::Op;
+use crate::faulty::{Fault, Op};
 use crate::fixture::check::{
     assert_safe, expect_error, expect_not_acquired, must_acquire, release, timed, within,
 };
@@ -28,6 +28,9 @@ case_group! { "pools";
     waiter_gets_a_key_that_keeps_changing_hands [ManyClaims];
     hand_over_costs_few_requests [Network Push ManyClaims];
     free_pool_takes_one_attempt engine;
+    only_free_key_is_found [ManyClaims];
+    key_that_this_client_is_releasing_is_found engine;
+    only_a_failed_call_is_reported_as_failed engine;
     one_timeout_covers_the_pool;
     invalid_pools_are_rejected engine;
     dropped_at_each_poll engine;
@@ -216,6 +219,95 @@ async fn free_pool_takes_one_attempt(t: Test) {
     assert_eq!(client.count(Op::Attempt(Stage::Try)), 1);
     assert!(client.log().iter().all(|request| &request.key == guard.key()));
     release(&guard).await;
+}
+
+async fn only_free_key_is_found(t: Test) {
+    let keys = keys::<24>(&t);
+    let holder = t.client().await;
+    let client = t.client().await;
+    let guards = holder.all(requests(&t, &keys[1..])).await.expect("the pool is free");
+    for round in 0..4 {
+        let timeout = if round % 2 == 0 { Duration::ZERO } else { WAIT_LIMIT };
+        let pool = requests(&t, &keys).into_iter().map(|request| request.timeout(timeout));
+        let guard = client.any(pool).await.expect("the free key was not found");
+        assert_safe!(guard.key().as_str() == keys[0], "a held key was granted");
+        release(&guard).await;
+    }
+    guards.release().await.expect("release failed");
+}
+
+/// A read of the pool overtakes the delayed release.
+async fn key_that_this_client_is_releasing_is_found(t: Test) {
+    let keys = keys::<12>(&t);
+    let holder = t.client().await;
+    let client = t.faulty().await;
+    let guards = hold_all(&t, &holder, &keys[1..]).await;
+    client.every(Op::Release, Fault::Delay(Duration::from_millis(100)));
+    for _ in 0..5 {
+        let pool = requests(&t, &keys).into_iter().map(|request| request.timeout(Duration::ZERO));
+        drop(client.any(pool).await.expect("the key of the dropped guard was not found"));
+    }
+    for guard in &guards {
+        release(guard).await;
+    }
+}
+
+async fn only_a_failed_call_is_reported_as_failed(t: Test) {
+    let keys = keys::<6>(&t);
+    let holder = t.client().await;
+    let client = t.client().await;
+    let mut events = client.core().events();
+    let guards = hold_all(&t, &holder, &keys).await;
+    let pool = |timeout| requests(&t, &keys).into_iter().map(move |each| each.timeout(timeout));
+
+    // The reason is not `timeout` if the store is too slow to show in time that every key is busy.
+    let mut expected = Vec::new();
+    for timeout in [Duration::ZERO, Duration::from_millis(200)] {
+        let result = client.any(pool(timeout)).await;
+        expected.extend(result.as_ref().err().map(Error::reason));
+        expect_not_acquired(result, "acquiring from a busy pool");
+    }
+    assert!(timeout(SETTLE, client.any(pool(WAIT_LIMIT))).await.is_err(), "the pool is busy");
+    let free_one = async {
+        sleep(SETTLE).await;
+        release(&guards[3]).await;
+    };
+    let (guard, ()) = tokio::join!(client.any(pool(WAIT_LIMIT)), free_one);
+    release(&guard.expect("the waiter got no key")).await;
+
+    let mut outcomes = Vec::new();
+    let mut waiting = 0;
+    loop {
+        let event = events.recv().await.expect("the events ended");
+        let is_abandoned = event.claim.is_some_and(|claim| claim.is_abandoned);
+        let (outcome, after_waiting) = match event.kind {
+            EventKind::Waiting => {
+                waiting += 1;
+                continue;
+            }
+            EventKind::AcquireFailed { reason, after_waiting, .. } => (reason, after_waiting),
+            EventKind::AcquireCancelled { after_waiting, .. } => ("cancelled", after_waiting),
+            EventKind::Acquired { after_waiting, waited, .. } => {
+                assert!(
+                    waited >= SETTLE / 2,
+                    "the wait of the whole call is reported as {waited:?}"
+                );
+                ("acquired", after_waiting)
+            }
+            EventKind::Released { .. } => break,
+            _ => continue,
+        };
+        waiting -= i32::from(after_waiting);
+        if !is_abandoned {
+            outcomes.push(outcome);
+        }
+    }
+    expected.extend(["cancelled", "acquired"]);
+    assert_eq!(outcomes, expected);
+    assert_eq!(waiting, 0, "a wait has no event that ends it");
+    for guard in &guards {
+        release(guard).await;
+    }
 }
 
 async fn one_timeout_covers_the_pool(t: Test) {

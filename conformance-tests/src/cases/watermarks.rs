@@ -1,6 +1,6 @@
-//! Listing, removing and reading many watermarks. The group `migration` covers raising them.
+//! The operations on many watermarks, and conditional writes. The group `migration` covers raising one.
 
-use lockkit_core::LockExt;
+use lockkit_core::{Error, Key, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::context::{Client, Test};
@@ -9,6 +9,7 @@ use crate::fixture::context::{Client, Test};
 case_group! { "watermarks";
     are_listed_by_prefix_and_removed [Watermarks];
     are_read_in_order [Watermarks];
+    are_raised_together_and_conditionally [Watermarks];
     listing_spans_several_pages [Watermarks] heavy long;
 }
 
@@ -99,6 +100,35 @@ async fn are_read_in_order(t: Test) {
         tokio::task::yield_now().await;
     }
     writing.await.expect("task panicked");
+}
+
+/// Both operations are optional.
+async fn are_raised_together_and_conditionally(t: Test) {
+    let writer = t.client().await;
+    let reader = t.client().await;
+    raise(&writer, "high", 900).await;
+    raise(&writer, "low", 9).await;
+
+    let raises = [("new", 7), ("high", 80), ("low", 80), ("zero", 0)];
+    let keyed = raises.map(|(name, value)| (Key::new(name).expect("invalid name"), value));
+    match writer.administer().raise_watermarks(&keyed).await {
+        Err(Error::Unsupported(_)) => raise(&writer, "low", 80).await,
+        result => {
+            result.expect("failed to raise the watermarks");
+            let values = reader.administer().watermarks(&raises.map(|(name, _)| name)).await;
+            assert_eq!(values.expect("failed to read the watermarks"), [7, 900, 80, 0]);
+        }
+    }
+
+    for (name, expected, is_raised, after) in
+        [("low", 79, false, 80), ("missing", 80, false, 0), ("low", 80, true, 100)]
+    {
+        match writer.administer().raise_watermark_from(name, expected, 100).await {
+            Err(Error::Unsupported(_)) => return assert_eq!(read(&reader, "low").await, 80),
+            result => assert_eq!(result.expect("the conditional write failed"), is_raised),
+        }
+        assert_eq!(read(&reader, name).await, after, "{name} from {expected}");
+    }
 }
 
 async fn listing_spans_several_pages(t: Test) {

@@ -140,6 +140,11 @@ impl Acquire {
         self.live().map(|live| live.wait())
     }
 
+    /// Whether the acquire ends with the store's first decision.
+    pub(crate) fn is_try(&self) -> bool {
+        self.live().is_some_and(|live| live.options().is_try())
+    }
+
     /// The clock of the claim's client.
     pub(crate) fn scheduler(&self) -> Option<Scheduler> {
         self.live().map(|live| live.client.scheduler.clone())

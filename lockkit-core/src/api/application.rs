@@ -39,17 +39,23 @@ impl Core {
     }
 
     /// Makes every new connection authenticate with credentials from `provider`, instead of those
-    /// in the URL. Call it before the client's first request.
+    /// in the URL. Call it before the client's first request. A named lock then has connections of its own.
     ///
     /// It has no effect if lockkit does not open the connections: on the in-memory and SQLite
     /// backends, and with an application's own etcd or ZooKeeper client.
     pub fn set_credentials_provider(&self, provider: impl CredentialsProvider) {
         let cache = Arc::new(CredentialsCache::new("the credentials provider", provider, None));
-        let parts =
-            self.parts().iter().filter(|part| !part.0.own_credentials.load(Ordering::Acquire));
-        for core in parts.chain([self]) {
-            let previous = core.0.credentials.lock().replace(Arc::clone(&cache));
-            drop(previous);
+        self.set_credentials(&cache);
+    }
+
+    fn set_credentials(&self, cache: &Arc<CredentialsCache>) {
+        let backend = self.backend();
+        let previous = backend.0.credentials.lock().replace(Arc::clone(cache));
+        drop(previous);
+        for part in backend.parts() {
+            if !part.0.own_credentials.load(Ordering::Acquire) {
+                part.set_credentials(cache);
+            }
         }
     }
 
@@ -88,7 +94,8 @@ impl Core {
         self.0.client.name()
     }
 
-    /// Sets the name of the lock service. Only the first call has an effect.
+    /// Sets the name of the lock service, which its events, metrics and logs carry. Only the first call
+    /// has an effect.
     ///
     /// All processes should use the same names, because [`all`](crate::all) uses them to order
     /// acquires across services.

@@ -78,4 +78,19 @@ impl Core {
         let parent = self.0.parent.get()?;
         Some((Self(parent.core.upgrade()?), parent.label))
     }
+
+    /// Every combined core whose claims use this one's backend, directly or through others.
+    pub(super) fn parents(&self) -> Vec<Self> {
+        let users = self.guests().into_iter().chain([self.clone()]);
+        let mut parents: Vec<_> = users.filter_map(|user| Some(user.parent()?.0)).collect();
+        let indirect: Vec<_> = parents.iter().flat_map(Self::parents).collect();
+        parents.extend(indirect);
+        parents
+    }
+
+    /// The cores that have the state of this client's stores: its backend's, and those of any parts.
+    pub(super) fn stores(&self) -> Vec<&Self> {
+        let backend = self.backend();
+        backend.parts().iter().flat_map(Self::stores).chain([backend]).collect()
+    }
 }

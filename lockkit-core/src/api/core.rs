@@ -11,6 +11,7 @@ use super::findings::Findings;
 use super::grace::GraceState;
 use super::offset_check::OffsetCheck;
 use super::resolve;
+use super::sharing::Sharing;
 use super::slow::SlowStore;
 use crate::backend::url::Login;
 use crate::backend::{
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub(super) own_credentials: AtomicBool,
     pub(super) parts: OnceLock<Vec<Core>>,
     pub(super) parent: OnceLock<Parent>,
+    pub(super) sharing: Sharing,
 }
 
 /// # For backends: setting up a client
@@ -100,6 +102,7 @@ impl Core {
             own_credentials: AtomicBool::new(false),
             parts: OnceLock::new(),
             parent: OnceLock::new(),
+            sharing: Sharing::default(),
         };
         Self(Arc::new(Opaque::new(inner)))
     }
@@ -128,7 +131,7 @@ impl Core {
 
     /// Whether a [credentials provider](Self::set_credentials_provider) is set.
     pub fn has_credentials_provider(&self) -> bool {
-        self.0.credentials.lock().is_some()
+        self.backend().0.credentials.lock().is_some()
     }
 
     /// Returns the credentials for a new connection: those of the
@@ -150,7 +153,7 @@ impl Core {
         let on_fallback = |warning| {
             let until = BootInstant::now() + connect_timeout.min(resolve::MAX_LEASE);
             self.0.client.record_outdated_credentials(until);
-            if let Some((parent, _)) = self.parent() {
+            for parent in self.parents() {
                 parent.0.client.record_outdated_credentials(until);
             }
             self.warn(warning);
@@ -163,13 +166,14 @@ impl Core {
     /// The backend then creates nothing, not even to test its access, and reads a missing file or
     /// table as empty.
     pub fn set_read_only(&self) {
-        self.0.is_read_only.store(true, Ordering::Release);
-        self.parts().iter().for_each(Self::set_read_only);
+        for store in self.stores() {
+            store.0.is_read_only.store(true, Ordering::Release);
+        }
     }
 
     /// See [`set_read_only`](Self::set_read_only).
     pub fn is_read_only(&self) -> bool {
-        self.0.is_read_only.load(Ordering::Acquire)
+        self.backend().0.is_read_only.load(Ordering::Acquire)
     }
 
     /// Creates the [`Batcher`] for the acquires and releases of `store`. It starts no task.

@@ -18,7 +18,7 @@ impl Core {
     /// Whether [`Require::failover_safe`](crate::Require::failover_safe) is enforced on this
     /// client.
     pub fn requires_failover_safety(&self) -> bool {
-        self.0.failover_safety.is_required.load(Ordering::Acquire)
+        self.backend().0.failover_safety.is_required.load(Ordering::Acquire)
     }
 
     /// Reports that a failover of the server being connected to can lose held locks. `risk` names
@@ -43,8 +43,10 @@ impl Core {
     }
 
     pub(crate) fn enforce_failover_safety(&self) -> Result<()> {
-        self.0.failover_safety.is_required.store(true, Ordering::Release);
-        self.parts().iter().try_for_each(Self::enforce_failover_safety)?;
-        self.0.failover_safety.risk.get().map_or(Ok(()), |risk| self.check_failover_risk(risk))
+        let backend = self.backend();
+        let safety = &backend.0.failover_safety;
+        safety.is_required.store(true, Ordering::Release);
+        backend.parts().iter().try_for_each(Self::enforce_failover_safety)?;
+        safety.risk.get().map_or(Ok(()), |risk| backend.check_failover_risk(risk))
     }
 }

@@ -37,6 +37,10 @@ impl Core {
         if let Some((parent, label)) = self.parent() {
             return parent.warn(format!("{label}: {message}"));
         }
+        let guests = self.guests();
+        if !guests.is_empty() {
+            return guests.iter().for_each(|guest| guest.warn(Arc::clone(&message)));
+        }
         if is_new {
             self.0.client.events.log_warning(Arc::clone(&message));
         }
@@ -104,7 +108,7 @@ impl Core {
     }
 
     fn keep(&self, finding: &Finding) {
-        let mut reported = self.0.findings.reported.lock();
+        let mut reported = self.backend().0.findings.reported.lock();
         if !reported.contains(finding) {
             reported.push(finding.clone());
         }
@@ -112,20 +116,25 @@ impl Core {
 
     /// Suppresses this client's warnings about `check`.
     pub fn acknowledge(&self, check: Check) {
-        self.0.findings.acknowledged.fetch_or(check.bit(), Ordering::Relaxed);
+        self.backend().0.findings.acknowledged.fetch_or(check.bit(), Ordering::Relaxed);
     }
 
     /// Whether the warnings about `check` are suppressed.
     pub fn is_acknowledged(&self, check: Check) -> bool {
-        let added = self.0.findings.acknowledged.load(Ordering::Relaxed);
-        (added | self.settings().acknowledged) & check.bit() != 0
+        self.acknowledged() & check.bit() != 0
+    }
+
+    /// One [bit](Check::bit) for each check whose warnings are suppressed.
+    pub(super) fn acknowledged(&self) -> u64 {
+        let added = self.backend().0.findings.acknowledged.load(Ordering::Relaxed);
+        added | self.settings().acknowledged
     }
 
     /// Returns the findings behind all warnings and refusals so far, including the acknowledged ones.
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut explained: Vec<Arc<str>> = Vec::new();
-        for core in self.parts().iter().chain([self]) {
+        for core in self.stores() {
             let label = core.parent().map_or_default(|(_, label)| format!("{label}: "));
             let reported = core.0.findings.reported.lock().clone();
             for finding in reported {

@@ -145,23 +145,24 @@ impl Core {
 
     /// The shortest grace period of this client's stores, if any of them has one.
     pub fn grace_period(&self) -> Option<Duration> {
-        let own = self.0.grace.length.get().copied().filter(|length| !length.is_zero());
-        self.parts().iter().filter_map(Self::grace_period).chain(own).min()
+        let backend = self.backend();
+        let own = backend.0.grace.length.get().copied().filter(|length| !length.is_zero());
+        backend.parts().iter().filter_map(Self::grace_period).chain(own).min()
     }
 
     /// Makes every holder confirm its claim with a renewal now. Backends call it when a connection has
     /// ended, or the primary has changed.
     pub fn verify_claims(&self) {
         self.client().verify_claims();
-        if let Some((parent, _)) = self.parent() {
-            parent.verify_claims();
+        for parent in self.parents() {
+            parent.client().verify_claims();
         }
     }
 
     /// Whether this client holds any lock.
     pub fn holds_claims(&self) -> bool {
-        self.client().queues.has_holders()
-            || self.parent().is_some_and(|(parent, _)| parent.holds_claims())
+        self.client().holds_claims()
+            || self.parents().iter().any(|parent| parent.client().holds_claims())
     }
 
     /// Describes the grace period for `doctor`. `obstacle` is the cause and the remedy, if a client cannot
@@ -193,7 +194,7 @@ impl Core {
     /// The time left of each store's grace period, as far as this client has found one.
     pub fn grace_periods_left(&self) -> impl Iterator<Item = Duration> {
         let now = BootInstant::now();
-        let stores = self.parts().iter().chain([self]);
+        let stores = self.stores().into_iter();
         let ends = stores.filter_map(|core| *core.0.grace.latest_end.lock());
         ends.filter(move |end| now < *end).map(move |end| end.since(now))
     }

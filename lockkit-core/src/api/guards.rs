@@ -1,9 +1,14 @@
 //! The guard of several locks that were acquired together.
 
 use super::{Guard, Interrupted};
+use crate::backend::join_group;
 use crate::driver::Losses;
 use crate::machine::Input;
 use crate::types::{Error, Lost, Result};
+
+/// How many keys of one call are tried or released at a time. It is half of what admission lets a
+/// client send to a healthy store, and bounds the grants that one busy key makes useless.
+pub(crate) const KEYS_AT_A_TIME: usize = 128;
 
 /// The guards of several locks, returned by [`all`](crate::all).
 ///
@@ -71,10 +76,10 @@ impl Guards {
         Interrupted::run_until_lost(released, self.lost(), || self.loss(), future).await
     }
 
-    /// Releases all locks in reverse order, so that a waiter that acquires the first key finds the
-    /// others free. Later calls wait for the outcome of the first one.
+    /// Releases the other locks together, and then the first one, so that a waiter that acquires the
+    /// first key finds the others free. Later calls wait for the outcome of the first one.
     ///
-    /// Each release takes at most `op_timeout`. If one fails with [`Error::Unavailable`], the
+    /// If no release is acknowledged for `op_timeout`, the call fails with [`Error::Unavailable`], and the
     /// remaining locks are released in the background.
     ///
     /// # Errors
@@ -86,13 +91,16 @@ impl Guards {
         self.start_stop_margins();
         let _release_remaining = ReleaseOnDrop(self);
         let mut outcome = Ok(());
-        for guard in self.0.iter().rev() {
-            let Err(error) = guard.release().await else { continue };
-            let unavailable = matches!(error, Error::Unavailable(_));
-            if outcome.is_ok() || error.is_lost() {
-                outcome = Err(error);
+        let (first, others) = self.0.split_at(self.0.len().min(1));
+        for group in others.rchunks(KEYS_AT_A_TIME).chain([first]) {
+            let mut is_unavailable = false;
+            for error in release_together(group).await {
+                is_unavailable |= matches!(error, Error::Unavailable(_));
+                if outcome.is_ok() || error.is_lost() {
+                    outcome = Err(error);
+                }
             }
-            if unavailable {
+            if is_unavailable {
                 break;
             }
         }
@@ -110,6 +118,29 @@ impl Guards {
     pub(crate) fn release_in_background(&self) {
         self.start_stop_margins();
         self.0.iter().rev().for_each(Guard::release_in_background);
+    }
+}
+
+/// Returns the errors. If the backend has few connections, the releases can take longer than `op_timeout`
+/// together, so the wait goes on for as long as some of them complete.
+async fn release_together(guards: &[Guard]) -> Vec<Error> {
+    let mut pending: Vec<_> = guards.iter().rev().collect();
+    let mut errors = Vec::new();
+    loop {
+        let releases: Vec<_> = pending.iter().copied().map(Guard::release).collect();
+        let mut unanswered = Vec::new();
+        for (guard, result) in pending.iter().zip(join_group(releases).await) {
+            match result {
+                Ok(()) => {}
+                Err(error @ Error::Unavailable(_)) => unanswered.push((*guard, error)),
+                Err(error) => errors.push(error),
+            }
+        }
+        if unanswered.is_empty() || unanswered.len() == pending.len() {
+            errors.extend(unanswered.into_iter().map(|(_, error)| error));
+            return errors;
+        }
+        pending = unanswered.into_iter().map(|(guard, _)| guard).collect();
     }
 }
 

@@ -55,7 +55,7 @@ impl Core {
     /// # Cancel safety
     /// If cancelled, the check is not repeated.
     pub async fn check_fence_offset(&self) {
-        let check = &self.0.offset_check;
+        let check = &self.backend().0.offset_check;
         let Some(client) = check.client.get().and_then(Weak::upgrade) else { return };
         if !check.is_due.swap(false, Ordering::AcqRel) {
             return;
@@ -69,7 +69,7 @@ impl Core {
 
     /// Runs a due check in the background. A part of another client leaves that to its parent.
     pub(super) fn spawn_offset_check(&self) {
-        if self.0.offset_check.is_due.load(Ordering::Acquire)
+        if self.backend().0.offset_check.is_due.load(Ordering::Acquire)
             && self.parent().is_none()
             && let Some(runtime) = background::running()
         {

@@ -3,6 +3,7 @@
 use super::Core;
 use crate::backend::Deadline;
 use crate::driver::QueuedRequest;
+use crate::machine::admission::Priority;
 
 /// # For backends: overload
 impl Core {
@@ -12,13 +13,22 @@ impl Core {
     /// A backend that sends copies must call it before each one. The engine then also knows that a copy
     /// may arrive late, and repeats the release to undo it.
     pub fn allows_copy(&self, deadline: Deadline) -> bool {
-        self.outermost().client().allows_copy(deadline.priority())
+        let outermost = self.outermost();
+        let is_allowed = outermost.client().allows_repeat(deadline.priority());
+        // The copy of a renewal cannot store a claim.
+        if is_allowed && deadline.priority() != Priority::Renewal {
+            self.client().record_copy();
+            for parent in self.parents() {
+                parent.client().record_copy();
+            }
+        }
+        is_allowed
     }
 
     /// Counts a request that waits in a queue of the backend, until the result is dropped or marked as
     /// [sent](QueuedRequest::sent).
     pub fn queued_request(&self) -> QueuedRequest {
-        QueuedRequest::new(self.outermost().client())
+        self.outermost().client().queued_in_backend()
     }
 
     /// The core that runs the claims of this one's backend.

@@ -41,6 +41,7 @@ impl ExplicitOptions {
             is_campaign: _,
             is_job: _,
             outlasts_close: _,
+            call_age: _,
         } = request;
 
         Self {

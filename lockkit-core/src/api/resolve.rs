@@ -123,6 +123,7 @@ pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)>
         stored_owner: if capabilities.stored_reentrancy { claim.owner.clone() } else { None },
         resumes: false,
         is_campaign: request.is_campaign,
+        call_age: request.call_age,
         grace_period: core.grace_period(),
         late_effects: ttl,
     };

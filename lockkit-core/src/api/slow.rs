@@ -76,6 +76,6 @@ impl Core {
 
     /// Whether the store has proved to be slow rather than dead since `since`.
     pub(super) fn has_responded_slowly(&self, since: BootInstant) -> bool {
-        self.0.slow.last_step.load(Ordering::Relaxed) >= since.as_nanos()
+        self.backend().0.slow.last_step.load(Ordering::Relaxed) >= since.as_nanos()
     }
 }

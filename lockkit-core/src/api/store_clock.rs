@@ -18,8 +18,7 @@ impl Core {
 
     /// For each store with a sample, the smallest possible offset, and whether the local clock is ahead.
     pub(crate) fn clock_offsets(&self) -> impl Iterator<Item = (Duration, bool)> {
-        let samples =
-            self.parts().iter().chain([self]).filter_map(|core| *core.0.store_clock.lock());
+        let samples = self.stores().into_iter().filter_map(|core| *core.0.store_clock.lock());
         samples.map(|reading| {
             let (offset, is_ahead) = reading.difference();
             (offset.saturating_sub(reading.within), is_ahead)

@@ -161,7 +161,11 @@ pub trait ClaimOps: Send + Sized + 'static {
     /// The engine calls this only if the backend forms chains and can [`withdraw`](Self::withdraw), and its
     /// store has no queue. Until the claim has been withdrawn, no attempt may take it for the holder merely
     /// because the store has it.
-    fn join_chain(&mut self) {}
+    ///
+    /// `client` is a random ID of the client. Named locks can share a backend, but not a chain.
+    fn join_chain(&mut self, client: Token) {
+        let _ = client;
+    }
 
     /// Takes the lock without a request, and returns the claim's fencing token and its lease. A backend
     /// that implements this sets [`Capabilities::forms_chains`](crate::Capabilities::forms_chains).

@@ -61,7 +61,7 @@ pub trait Contender: sealed::Sealed + Debug + Send + 'static {
     fn withdraw(&mut self, deadline: Deadline) -> Response<'_, ()>;
 
     /// See [`ClaimOps::join_chain`].
-    fn join_chain(&mut self);
+    fn join_chain(&mut self, client: Token);
 
     /// See [`ClaimOps::follow`].
     fn follow(&mut self) -> Option<(u64, Lease)>;
@@ -148,8 +148,8 @@ impl<T: ClaimOps> Contender for Erased<T> {
         Box::pin(self.0.withdraw(deadline))
     }
 
-    fn join_chain(&mut self) {
-        self.0.join_chain();
+    fn join_chain(&mut self, client: Token) {
+        self.0.join_chain(client);
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {

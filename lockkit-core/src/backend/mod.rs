@@ -26,7 +26,7 @@ mod watermark;
 pub use self::batch::{
     Batch, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewalBatcher, RenewalOps,
 };
-pub(crate) use self::batch::{BatchCounter, while_dropping_guard};
+pub(crate) use self::batch::{BatchCounter, join_group, while_dropping_guard};
 pub use self::claim::{Attempt, Claim, Lease, Renewal, Resumption, Watched};
 pub use self::claim_ops::ClaimOps;
 pub use self::claim_pool::ClaimPool;

@@ -91,7 +91,7 @@ impl Guards {
         Self(Arc::new(guards))
     }
 
-    /// Releases all locks in reverse order.
+    /// Releases all locks, and the first one last.
     ///
     /// # Errors
     /// Same as [`Guards::release`](crate::Guards::release).

@@ -30,7 +30,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::DistributedLock;
-use crate::ext::all as all_of;
 use crate::ext::{self, LockExt, collect_bounded};
 use crate::types::{Cursor, Holder, Key, Page, Request, Result, Which};
 
@@ -64,7 +63,9 @@ pub fn all<'a, R: Into<Request>>(
         requests.into_iter().map(|(lock, request)| (Arc::clone(&lock.0), request.into()));
     let requests: Vec<(_, Request)> = collect_bounded(requests, ext::all::MAX_KEYS);
     let acquire = async move {
-        all_of(requests.into_iter().map(|(lock, request)| lock.acquire_with(request))).await
+        let (locks, requests): (Vec<_>, Vec<_>) = requests.into_iter().unzip();
+        let acquire = ext::all::all_requests(locks.iter().zip(requests));
+        acquire.await
     };
     driver::wait(acquire)?.map(Guards::new)
 }

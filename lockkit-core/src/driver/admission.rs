@@ -26,6 +26,8 @@ pub(super) struct Admission {
     not_sent: AtomicU64,
     /// When a copy was last allowed, as [`BootInstant::as_nanos`].
     last_copy: AtomicU64,
+    /// The address of the guest that has last offered a request.
+    latest_guest: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -133,7 +135,7 @@ pub struct QueuedRequest {
 }
 
 impl QueuedRequest {
-    pub(crate) fn new(client: &Arc<Client>) -> Self {
+    fn new(client: &Arc<Client>) -> Self {
         if client.admission.queued.fetch_add(1, Ordering::Relaxed) == 0 {
             client.scheduler.schedule(client, client.scheduler.now() + REPORT_INTERVAL);
         }
@@ -162,6 +164,7 @@ impl Admission {
             queued: AtomicUsize::new(0),
             not_sent: AtomicU64::new(0),
             last_copy: AtomicU64::new(0),
+            latest_guest: AtomicUsize::new(0),
         }
     }
 }
@@ -169,13 +172,17 @@ impl Admission {
 impl Client {
     /// Offers a request to the policy, without waiting for the decision.
     pub(super) fn offer(self: &Arc<Self>, now: BootInstant, demand: Demand) -> Slot {
+        let host = self.host();
+        if !Arc::ptr_eq(host, self) {
+            host.admission.latest_guest.store(Arc::as_ptr(self).addr(), Ordering::Relaxed);
+        }
         let mut turn = None;
         let waiter = || {
             let turn = Arc::clone(turn.insert(Arc::default()));
             Waiter { turn, counted: QueuedRequest::new(self) }
         };
-        let id = self.update_policy(now, |policy| policy.offer(now, demand, waiter));
-        Slot { client: Arc::clone(self), id, turn, ending: Ending::Cancelled, round_trips: 0 }
+        let id = host.update_policy(now, |policy| policy.offer(now, demand, waiter));
+        Slot { client: Arc::clone(host), id, turn, ending: Ending::Cancelled, round_trips: 0 }
     }
 
     /// Waits until a request that does not belong to a claim may be sent.
@@ -196,23 +203,26 @@ impl Client {
         if decision == Decision::Send { Ok(slot) } else { Err(not_sent()) }
     }
 
+    /// Counts a request that waits in a queue of the backend. A shared backend does not know whose it is,
+    /// so it counts for the guest that has offered the latest one, which is usually the same.
+    pub(crate) fn queued_in_backend(self: &Arc<Self>) -> QueuedRequest {
+        let latest = self.admission.latest_guest.load(Ordering::Relaxed);
+        let guest = self.guests().into_iter().find(|guest| Arc::as_ptr(guest).addr() == latest);
+        QueuedRequest::new(guest.as_ref().unwrap_or(self))
+    }
+
     /// See [`Policy::allows_repeat`].
-    pub(crate) fn allows_repeat(&self, priority: Priority) -> bool {
-        self.admission.policy.lock().allows_repeat(self.scheduler.now(), priority)
+    pub(crate) fn allows_repeat(self: &Arc<Self>, priority: Priority) -> bool {
+        self.host().admission.policy.lock().allows_repeat(self.scheduler.now(), priority)
     }
 
-    /// Like [`allows_repeat`](Self::allows_repeat), for a copy that races its original.
-    pub(crate) fn allows_copy(&self, priority: Priority) -> bool {
-        let is_allowed = self.allows_repeat(priority);
-        // The copy of a renewal cannot store a claim.
-        if is_allowed && priority != Priority::Renewal {
-            self.admission.last_copy.fetch_max(self.scheduler.now().as_nanos(), Ordering::AcqRel);
-        }
-        is_allowed
+    /// Records that the copy of a request races its original, and may store a claim.
+    pub(crate) fn record_copy(&self) {
+        self.admission.last_copy.fetch_max(self.scheduler.now().as_nanos(), Ordering::AcqRel);
     }
 
-    pub(super) fn last_copy(&self) -> BootInstant {
-        BootInstant::from_nanos(self.admission.last_copy.load(Ordering::Acquire))
+    pub(super) fn last_copy(self: &Arc<Self>) -> BootInstant {
+        BootInstant::from_nanos(self.host().admission.last_copy.load(Ordering::Acquire))
     }
 
     /// Applies `change`, and delivers the decisions that follow. This only wakes background tasks, so

@@ -223,8 +223,12 @@ impl LiveClaim {
     }
 
     pub(super) fn emit(&self, kind: EventKind) {
+        self.client.events.emit(|| (Some(self.subject()), kind));
+    }
+
+    pub(super) fn subject(&self) -> Subject {
         let Claim { key, token, mode, .. } = &self.claim;
-        self.client.events.emit(|| (Some(Subject::new(key.clone(), *token, *mode)), kind));
+        Subject::new(key.clone(), *token, *mode)
     }
 
     pub(super) fn drop_contender(&self) {

@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::Notify;
 
@@ -14,11 +14,13 @@ use super::watches::Watches;
 use crate::backend::ClaimPool;
 use crate::events::Emitter;
 use crate::runtime::{PendingWork, Scheduler};
-use crate::types::{BootInstant, Capabilities, Error, EventKind};
+use crate::types::{BootInstant, Capabilities, Error, EventKind, Token};
 use crate::util::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct Client {
+    /// Identifies the client's chains in the store.
+    pub(super) id: Token,
     pub(crate) scheduler: Scheduler,
     pub(crate) events: Emitter,
     /// The releases that `close` waits for.
@@ -51,12 +53,17 @@ pub(crate) struct Client {
     pub(crate) chained_grants: AtomicU64,
     /// When claims last had to be verified, as [`BootInstant::as_nanos`], or zero.
     disrupted_at: AtomicU64,
+    /// See [`host`](Self::host).
+    host: OnceLock<Arc<Self>>,
+    /// The clients that have this one as their host.
+    guests: Mutex<Vec<Weak<Self>>>,
 }
 
 impl Client {
     pub(crate) fn new(capabilities: &Capabilities, scheduler: Scheduler) -> Self {
         let backend = capabilities.name;
         Self {
+            id: Token::new(),
             events: Emitter::new(backend, &scheduler),
             scheduler,
             cleanups: PendingWork::default(),
@@ -78,7 +85,28 @@ impl Client {
             outdated_credentials_until: AtomicU64::new(0),
             chained_grants: AtomicU64::new(0),
             disrupted_at: AtomicU64::new(0),
+            host: OnceLock::new(),
+            guests: Mutex::default(),
         }
+    }
+
+    /// The client that owns the connections, and therefore admits the requests. It is this one, unless
+    /// the connections are [shared](crate::Core::guest_of).
+    pub(super) fn host(self: &Arc<Self>) -> &Arc<Self> {
+        self.host.get().unwrap_or(self)
+    }
+
+    /// Only the first call has an effect.
+    pub(crate) fn set_host(self: &Arc<Self>, host: &Arc<Self>) {
+        if self.host.set(Arc::clone(host)).is_ok() {
+            let mut guests = host.guests.lock();
+            guests.retain(|guest| guest.strong_count() > 0);
+            guests.push(Arc::downgrade(self));
+        }
+    }
+
+    pub(super) fn guests(&self) -> Vec<Arc<Self>> {
+        self.guests.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -90,7 +118,7 @@ impl Client {
     }
 
     pub(crate) fn set_name(&self, name: &str) {
-        self.name.get_or_init(|| name.into());
+        self.events.set_name(self.name.get_or_init(|| name.into()));
     }
 
     pub(crate) fn claim_pools(&self) -> &[Arc<dyn ClaimPool>] {
@@ -108,8 +136,8 @@ impl Client {
     }
 
     /// Makes a permission error retryable if outdated credentials may have caused it.
-    pub(crate) fn reclassify(&self, error: Error) -> Error {
-        let until = self.outdated_credentials_until.load(Ordering::Relaxed);
+    pub(crate) fn reclassify(self: &Arc<Self>, error: Error) -> Error {
+        let until = self.host().outdated_credentials_until.load(Ordering::Relaxed);
         match error {
             Error::Permission(failure) if BootInstant::now().as_nanos() < until => {
                 Error::Unavailable(failure).context(
@@ -126,6 +154,14 @@ impl Client {
         for live in self.queues.holders() {
             live.update(|_, _| ());
         }
+        for guest in self.guests() {
+            guest.verify_claims();
+        }
+    }
+
+    /// Whether this client or one of its guests holds any lock.
+    pub(crate) fn holds_claims(&self) -> bool {
+        self.queues.has_holders() || self.guests().iter().any(|guest| guest.holds_claims())
     }
 
     pub(super) fn disrupted_at(&self) -> Option<BootInstant> {

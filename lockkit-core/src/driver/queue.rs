@@ -39,12 +39,16 @@ impl Queues {
         self.by_key.lock().values().map(|queue| queue.lock().waiting()).sum()
     }
 
-    pub(super) fn has_waiters(&self, key: &Key) -> bool {
+    pub(crate) fn has_waiters(&self, key: &Key) -> bool {
         self.by_key.lock().get(key).is_some_and(|queue| queue.lock().has_waiters())
     }
 
     pub(crate) fn is_held(&self, key: &Key) -> bool {
         self.by_key.lock().get(key).is_some_and(|queue| queue.lock().holders().next().is_some())
+    }
+
+    pub(crate) fn is_being_released(&self, key: &Key) -> bool {
+        self.by_key.lock().get(key).is_some_and(|queue| queue.lock().is_being_released())
     }
 
     pub(crate) fn has_holders(&self) -> bool {

@@ -53,7 +53,7 @@ impl LiveClaim {
                 contender.expect_grant();
             }
             if state.machine.joins_chain() {
-                contender.join_chain();
+                contender.join_chain(self.client.id);
             }
         }
         let live = Arc::clone(self);

@@ -10,7 +10,7 @@ use super::request::PendingRequest;
 use super::{LiveClaim, task};
 use crate::machine::{Effect, Input, Status};
 use crate::runtime::{CallerSpan, TimerHandler, TimerSlot, background};
-use crate::types::{BootInstant, EventKind, LossReason};
+use crate::types::{BootInstant, EventKind, LossReason, Subject};
 use crate::util::waker::{notify_all, wake};
 
 /// The watchdog's retry delay for a claim whose mutex is locked.
@@ -184,6 +184,9 @@ impl LiveClaim {
                     _ => {}
                 }
                 self.emit(event);
+            }
+            Effect::EmitAbandoned(event) => {
+                events.emit(|| (Some(Subject { is_abandoned: true, ..self.subject() }), event));
             }
             Effect::Overdue => self.client.record_unavailable(),
             Effect::Outage { lasted, error } => events.log_outage(key, lasted, &error),

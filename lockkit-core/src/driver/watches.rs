@@ -150,6 +150,11 @@ impl KeyWatch {
         self.watch.tried.notify_waiters();
     }
 
+    /// Records that a waiter's own read has found the key held.
+    pub(crate) fn record_busy(&self) {
+        self.watch.record(self.client.scheduler.now(), Ok(None));
+    }
+
     /// Why the key is not known to be busy, or `None` if it is.
     pub(crate) fn doubt(&self) -> Option<Arc<Error>> {
         let unread = || {

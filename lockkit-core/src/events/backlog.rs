@@ -87,7 +87,8 @@ impl Backlog {
         let count = self.dropped;
         let report = match self.entries.values().next() {
             Some((first, _)) if count > 0 => {
-                Some((Event::new(first.backend, None, EventKind::EventsDropped { count }), None))
+                let kind = EventKind::EventsDropped { count };
+                Some((Event::new(first.backend, first.name.clone(), None, kind), None))
             }
             _ => None,
         };

@@ -21,7 +21,6 @@ const STREAM_CAPACITY: usize = 4096;
 /// The sending side of a client's events. It creates buffers and threads on first use.
 #[derive(Debug)]
 pub(crate) struct Emitter {
-    backend: &'static str,
     streams: OnceLock<broadcast::Sender<Event>>,
     subscriptions: OnceLock<Box<Node>>,
     log: Arc<Log>,
@@ -43,7 +42,6 @@ impl Emitter {
         let undelivered = PendingWork::default();
         let log = Arc::new(Log::new(backend, undelivered.clone()));
         Self {
-            backend,
             streams: OnceLock::new(),
             subscriptions: OnceLock::new(),
             losses: LimitedLog::new(&log, "lost locks", scheduler),
@@ -52,6 +50,11 @@ impl Emitter {
             subscriber_logs_losses: AtomicBool::new(false),
             undelivered,
         }
+    }
+
+    /// Only the first call has an effect.
+    pub(crate) fn set_name(&self, name: &str) {
+        self.log.set_name(name);
     }
 
     pub(crate) fn subscribe(&self) -> Events {
@@ -85,7 +88,7 @@ impl Emitter {
             return;
         }
         let (claim, kind) = make();
-        let event = Event::new(self.backend, claim, kind);
+        let event = self.log.event(claim, kind);
         let caller = self.caller_span();
         for node in std::iter::successors(first, |node| node.next.get()) {
             node.subscription.send(&event, caller.as_ref());

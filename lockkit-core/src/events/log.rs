@@ -5,18 +5,29 @@ use std::sync::{Arc, OnceLock};
 use super::Subscriber;
 use super::subscription::Subscription;
 use crate::runtime::{CallerSpan, PendingWork, background};
-use crate::types::{Event, EventKind};
+use crate::types::{Event, EventKind, Subject};
+use crate::util::redact;
 
 #[derive(Debug)]
 pub(super) struct Log {
     backend: &'static str,
+    name: OnceLock<Arc<str>>,
     subscription: OnceLock<Subscription>,
     undelivered: PendingWork,
 }
 
 impl Log {
     pub(super) fn new(backend: &'static str, undelivered: PendingWork) -> Self {
-        Self { backend, subscription: OnceLock::new(), undelivered }
+        Self { backend, name: OnceLock::new(), subscription: OnceLock::new(), undelivered }
+    }
+
+    pub(super) fn set_name(&self, name: &str) {
+        self.name.get_or_init(|| redact(name).into());
+    }
+
+    /// Creates an event of this client.
+    pub(super) fn event(&self, claim: Option<Subject>, kind: EventKind) -> Event {
+        Event::new(self.backend, self.name.get().cloned(), claim, kind)
     }
 
     /// Logs on a separate thread. Before the background runtime has started, it logs synchronously,
@@ -28,15 +39,15 @@ impl Log {
         }
         self.subscription
             .get_or_init(|| Subscription::new(Box::new(Writer), self.undelivered.clone()))
-            .send(&self.event(message), CallerSpan::current().as_ref());
+            .send(&self.warning(message), CallerSpan::current().as_ref());
     }
 
     pub(super) fn write_blocking(&self, message: Arc<str>) {
-        Writer.on_event(&self.event(message));
+        Writer.on_event(&self.warning(message));
     }
 
-    fn event(&self, message: Arc<str>) -> Event {
-        Event::new(self.backend, None, EventKind::Warning { message })
+    fn warning(&self, message: Arc<str>) -> Event {
+        self.event(None, EventKind::Warning { message })
     }
 }
 
@@ -53,6 +64,7 @@ impl Subscriber for Writer {
             }
             _ => return,
         };
-        tracing::warn!(target: "lockkit", backend = event.backend, "{message}");
+        let lock = event.name.as_deref();
+        tracing::warn!(target: "lockkit", backend = event.backend, lock, "{message}");
     }
 }

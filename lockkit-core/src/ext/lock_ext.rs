@@ -4,6 +4,9 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+#[cfg(doc)]
+use super::all;
+use super::all::all_requests;
 use super::any::{self, any};
 #[cfg(feature = "schedule")]
 use super::job::calendar::on_schedule;
@@ -12,7 +15,7 @@ use super::job::{JobOutcome, list, once_per, record};
 use super::lead::lead;
 use super::single_flight::{locked_only, single_flight};
 use super::with::with;
-use super::{AcquireAll, FillOptions, Observer, all, collect_bounded};
+use super::{AcquireAll, FillOptions, Observer, collect_bounded};
 #[cfg(feature = "schedule")]
 use super::{Occurrence, Schedule};
 use crate::api::{Acquire, Administrator, DistributedLock, Guard, Interrupted, TryAcquire};
@@ -98,6 +101,9 @@ pub trait LockExt: DistributedLock {
     /// Acquires all of several locks or none. The function [`all()`] describes the
     /// details, and also accepts locks from different services.
     ///
+    /// Once the call has its first key, it tries the others together. If one is busy, it releases those
+    /// that sort after it, and continues in order.
+    ///
     /// ```
     /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -115,7 +121,7 @@ pub trait LockExt: DistributedLock {
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
     fn all<R: Into<Request>>(&self, requests: impl IntoIterator<Item = R>) -> AcquireAll {
-        all(requests.into_iter().map(|request| self.acquire(request)))
+        all_requests(requests.into_iter().map(|request| (self, request.into())))
     }
 
     /// Acquires one free key of a pool. [`Guard::key`] returns which.
@@ -136,13 +142,14 @@ pub trait LockExt: DistributedLock {
     /// # }).unwrap();
     /// ```
     ///
-    /// The keys are tried one at a time, in random order. If they are busy, the call waits for the first
-    /// that is freed. It queues on only one key, and watches the others without a claim. On backends whose
-    /// locks are [connections](crate::LeaseKind::Connection), it polls. Each key that it tries or queues
-    /// on has its own events.
+    /// The keys are tried one at a time, in random order. After a miss, most backends read the other keys
+    /// together, so that only free ones are tried. If all are busy, the call waits for the first that is
+    /// freed. It queues on only one key, and watches the others without a claim. On backends whose locks
+    /// are [connections](crate::LeaseKind::Connection), it polls. A call that fails is reported
+    /// [once](crate::EventKind::AcquireFailed), with the first key of the pool.
     ///
     /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
-    /// a zero timeout, each key is tried once. With a limit on [`attempts`](Request::attempts), the call
+    /// a zero timeout, each key is checked once. With a limit on [`attempts`](Request::attempts), the call
     /// polls, and the lowest limit applies to every key.
     ///
     /// # Errors

@@ -138,6 +138,7 @@ impl Machine {
         if let Phase::Granted { grant, collect_by } = self.phase {
             if now < collect_by {
                 self.hold(now, grant);
+                let waited = waited + self.options.call_age.unwrap_or_default();
                 self.emit(EventKind::Acquired { after_waiting, waited, fence: grant.fence });
                 return Some(Ok(Acquired::Held { fence: grant.fence }));
             }
@@ -146,14 +147,20 @@ impl Machine {
         Some(match self.uncollected.take()? {
             Uncollected::Reentry { .. } => Ok(Acquired::Reentered),
             Uncollected::Error(error) => {
-                self.emit(EventKind::AcquireFailed {
-                    after_waiting,
-                    waited,
-                    reason: error.reason(),
-                });
+                let reason = error.reason();
+                self.emit_failure(EventKind::AcquireFailed { after_waiting, waited, reason });
                 Err(error)
             }
         })
+    }
+
+    /// A call reports its own failure, so one of its steps only has to end its wait.
+    fn emit_failure(&mut self, event: EventKind) {
+        if self.options.call_age.is_none() {
+            self.emit(event);
+        } else if self.history.has_waited {
+            self.effects.push(Effect::EmitAbandoned(event));
+        }
     }
 
     /// When the caller times out, or its uncollected grant or re-entry is released.
@@ -456,7 +463,7 @@ impl Machine {
             self.report = Some(Report::GaveUp { was_dropped: true });
             let after_waiting = self.history.has_waited;
             let waited = self.history.elapsed(now);
-            self.emit(EventKind::AcquireCancelled { after_waiting, waited });
+            self.emit_failure(EventKind::AcquireCancelled { after_waiting, waited });
             self.end_acquire(now, None);
         }
     }

@@ -51,6 +51,8 @@ pub(crate) struct Options {
     pub(crate) resumes: bool,
     /// Whether the claim is that of a candidate for leadership, whose wait ends with its client.
     pub(crate) is_campaign: bool,
+    /// Set if the acquire is one step of a longer call: how long that had taken when the acquire began.
+    pub(crate) call_age: Option<Duration>,
     /// How long a store that has lost the claim waits for the holder to find out.
     pub(crate) grace_period: Option<Duration>,
     /// How long after its timeout a request can still take effect.
@@ -205,6 +207,8 @@ pub(crate) enum Operation {
 #[derive(Debug)]
 pub(crate) enum Effect {
     Emit(EventKind),
+    /// Like `Emit`, for the end of a wait that was only a step of its call.
+    EmitAbandoned(EventKind),
     /// The request in flight has had no response for `op_timeout`.
     Overdue,
     /// The attempts have been failing for long enough to log it.

@@ -55,6 +55,7 @@ fn started(timeout: Duration, poll: Duration) -> Claim {
         stored_owner: None,
         resumes: false,
         is_campaign: false,
+        call_age: None,
         grace_period: None,
         late_effects: MS(30_000),
     };

@@ -31,6 +31,11 @@ impl AdminOps for MemoryAdmin {
         Ok(holder)
     }
 
+    async fn held(&self, keys: &[Key], _: Deadline) -> Result<Vec<bool>> {
+        let (mut store, now) = self.store.access()?;
+        Ok(keys.iter().map(|key| store.inspect(key, now).is_some()).collect())
+    }
+
     async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Deadline) -> Result<Page> {
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let (store, now) = self.store.access()?;
@@ -47,11 +52,32 @@ impl AdminOps for MemoryAdmin {
         Ok(self.store.access()?.0.watermarks.get(name).copied().unwrap_or(0))
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, _: Deadline) -> Result<()> {
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        self.raise_watermarks(&[(name.clone(), value)], deadline).await
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], _: Deadline) -> Result<()> {
         let (mut store, _) = self.store.access()?;
-        let watermark = store.watermarks.entry(name.clone()).or_default();
-        *watermark = value.max(*watermark);
+        for (name, value) in raises {
+            let watermark = store.watermarks.entry(name.clone()).or_default();
+            *watermark = (*value).max(*watermark);
+        }
         Ok(())
+    }
+
+    async fn raise_watermark_from(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        _: Deadline,
+    ) -> Result<bool> {
+        let (mut store, _) = self.store.access()?;
+        match store.watermarks.get_mut(name) {
+            Some(watermark) if *watermark == expected => *watermark = value,
+            _ => return Ok(false),
+        }
+        Ok(true)
     }
 
     async fn remove_watermark(&self, name: &Key, _: Deadline) -> Result<bool> {

@@ -20,6 +20,7 @@
 //! | Acquire and release in batches | [`Batch`], [`Core::batcher`](crate::Core::batcher) | [`Batcher`], [`Pending`], [`BatchKind`], [`Batched`], [`BatchedBy`] |
 //! | Warn about or refuse an unsafe deployment | [`Finding`], [`Core::report`](crate::Core::report) | [`Check`], [`Status`], [`Level`], [`Consequence`] |
 //! | Grant no lock just after a restart or failover | [`GracePeriod`] | [`Incarnation`], [`Identity`], [`Survives`], [`Sighting`], [`SHORT_GRACE_PERIOD`] |
+//! | Inspect many keys | [`inspect_each`] | |
 //! | Store watermarks | [`read_in_order`] | [`DataLoss`] |
 //! | Keep secrets out of messages | [`redact`] | [`redact_path`], [`may_be_secret`] |
 //! | Read a configured file | [`read_file`] | [`check_file_size`], [`MAX_FILE_MIB`] |
@@ -35,7 +36,9 @@
 #[cfg(feature = "tls")]
 pub mod tls;
 
-pub use crate::api::{GracePeriod, SHORT_GRACE_PERIOD, record_fence_offset, schedule_offset_check};
+pub use crate::api::{
+    GracePeriod, SHORT_GRACE_PERIOD, inspect_each, record_fence_offset, schedule_offset_check,
+};
 pub use crate::backend::{
     BackendError, Batch, BatchKind, Batched, BatchedBy, Batcher, ClaimPool, ConnectionSlot,
     Disconnect, ErrorClass, Identity, Incarnation, Listener, Liveness, OnDemand, Outcome, Pending,

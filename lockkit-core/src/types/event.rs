@@ -11,6 +11,8 @@ use super::{BootInstant, Error, Key, LossReason, Mode, Token};
 pub struct Event {
     /// The backend's name.
     pub backend: &'static str,
+    /// The client's [name](crate::Core::set_name), if it has been given one, as a named lock has.
+    pub name: Option<Arc<str>>,
     /// The claim; `None` when the event concerns the whole client.
     pub claim: Option<Subject>,
     /// The type of the event and its data.
@@ -20,8 +22,13 @@ pub struct Event {
 }
 
 impl Event {
-    pub(crate) fn new(backend: &'static str, claim: Option<Subject>, kind: EventKind) -> Self {
-        Self { backend, claim, kind, at: BootInstant::now() }
+    pub(crate) fn new(
+        backend: &'static str,
+        name: Option<Arc<str>>,
+        claim: Option<Subject>,
+        kind: EventKind,
+    ) -> Self {
+        Self { backend, name, claim, kind, at: BootInstant::now() }
     }
 }
 
@@ -35,6 +42,9 @@ pub struct Subject {
     pub token: Token,
     /// The claim's mode.
     pub mode: Mode,
+    /// Whether the event only ends the wait of a claim that `any` or `all` has given up. It is no failure
+    /// of the call, which has an event of its own if it fails.
+    pub is_abandoned: bool,
 }
 
 /// The type of an [`Event`] and its data.
@@ -67,7 +77,8 @@ pub enum EventKind {
         /// claim that was re-entered.
         waiter: Option<Token>,
     },
-    /// The acquire returned an error.
+    /// The acquire returned an error. The keys that `any` and `all` only try have no such event, unless it
+    /// [ends a wait](Subject::is_abandoned).
     AcquireFailed {
         /// Whether a `Waiting` event preceded this one.
         after_waiting: bool,
@@ -178,6 +189,6 @@ pub enum EventKind {
 
 impl Subject {
     pub(crate) fn new(key: Key, token: Token, mode: Mode) -> Self {
-        Self { key, token, mode }
+        Self { key, token, mode, is_abandoned: false }
     }
 }

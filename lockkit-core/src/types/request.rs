@@ -88,6 +88,9 @@ pub struct Request {
     pub(crate) is_job: bool,
     /// Whether the request belongs to a call that began before its client was closed.
     pub(crate) outlasts_close: bool,
+    /// Set if the acquire is one step of a call that may go on after its failure: how long that call has
+    /// taken so far.
+    pub(crate) call_age: Option<Duration>,
 }
 
 impl fmt::Debug for Request {
@@ -141,6 +144,7 @@ impl Request {
             is_campaign: false,
             is_job: false,
             outlasts_close: false,
+            call_age: None,
         }
     }
 

@@ -1,8 +1,10 @@
 //! Inspects and force-releases the holders of a lock.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, DeleteOptions, KeyValue, Txn, TxnOp};
+use futures_util::future::try_join_all;
 use lockkit_core::support::redact;
 use lockkit_core::{Deadline, Error, Holder, Key, Result, Which};
 
@@ -19,12 +21,46 @@ const DELETES_PER_TXN: usize = 100;
 /// Each lease costs one request, so no expiry is reported for holders on more leases than this.
 const MAX_LEASE_LOOKUPS: usize = 8;
 
+const CONCURRENT_LEASE_LOOKUPS: usize = 100;
+
 const BLOCKED_BY_UNRELATED_KEY: &str = "a lock has no holder, but is blocked by another etcd key \
     under `NAME/`, such as a claim on a nested name; list them with `etcdctl get --prefix`";
 
 /// Returns the claims in `queue` that hold the lock.
 fn holders<'a>(keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
     holders_in(keys, queue).iter().filter(|kv| is_contender(keys, kv)).collect()
+}
+
+/// The holder of a lock, before its expiry is known.
+pub(super) struct Found {
+    holder: Holder,
+    /// The leases to look up.
+    pub(super) leases: Vec<i64>,
+}
+
+impl Found {
+    /// `queue` has the oldest of the lock's `count` keys.
+    pub(super) fn in_queue(keys: &Keys, queue: &[KeyValue], count: usize) -> Option<Self> {
+        let holders = holders(keys, queue);
+        let unrelated = queue.iter().filter(|kv| !is_contender(keys, kv)).count();
+        let mut holder = holder(keys, holders.first()?);
+        holder.holders = holders.len();
+        holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
+
+        let mut leases: Vec<_> = holders.into_iter().map(KeyValue::lease).collect();
+        leases.sort_unstable();
+        leases.dedup();
+        if leases.len() > MAX_LEASE_LOOKUPS {
+            leases.clear();
+        }
+        Some(Self { holder, leases })
+    }
+
+    pub(super) fn into_holder(mut self, lease_ttls: &HashMap<i64, Duration>) -> Holder {
+        let ttls = self.leases.iter().filter_map(|lease| lease_ttls.get(lease));
+        self.holder.expires_in = ttls.max().copied();
+        self.holder
+    }
 }
 
 /// The error for a lock that has no holder, but cannot be acquired because of `blocker`.
@@ -56,38 +92,34 @@ impl Shared {
     ) -> Result<Option<Holder>> {
         let keys = self.keys(key)?;
         let (queue, count) = self.read_queue(&keys, deadline).await?;
-        let holders = holders(&keys, &queue);
-        let Some(first) = holders.first() else {
+        let Some(found) = Found::in_queue(&keys, &queue, count) else {
             return queue.first().map_or(Ok(None), |blocker| Err(blocked(key, blocker)));
         };
-        let unrelated = queue.iter().filter(|kv| !is_contender(&keys, kv)).count();
-        let mut holder = holder(&keys, first);
-        holder.holders = holders.len();
-        holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
-        holder.expires_in = self.expires_in(holders.into_iter(), deadline).await?;
-        Ok(Some(holder))
+        let lease_ttls = self.look_up_leases(found.leases.clone(), deadline).await?;
+        Ok(Some(found.into_holder(&lease_ttls)))
     }
 
-    /// The time until the last lease of these keys expires, if known.
-    async fn expires_in(
+    /// Returns the time until each of `leases` expires, if it is known.
+    pub(super) async fn look_up_leases(
         &self,
-        holders: impl Iterator<Item = &KeyValue>,
+        mut leases: Vec<i64>,
         deadline: Deadline,
-    ) -> Result<Option<Duration>> {
-        let mut leases: Vec<i64> = holders.map(KeyValue::lease).collect();
+    ) -> Result<HashMap<i64, Duration>> {
         leases.sort_unstable();
         leases.dedup();
-        if leases.len() > MAX_LEASE_LOOKUPS {
-            return Ok(None);
+        let mut ttls = HashMap::new();
+        for group in leases.chunks(CONCURRENT_LEASE_LOOKUPS) {
+            let deadline = deadline.restarted();
+            let lookups: Vec<_> =
+                group.iter().map(|lease| self.endpoints.look_up_lease(*lease, deadline)).collect();
+            for (lease, response) in group.iter().zip(try_join_all(lookups).await?) {
+                // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
+                if let Ok(seconds) = u64::try_from(response.value.ttl()) {
+                    ttls.insert(*lease, Duration::from_secs(seconds.max(1)));
+                }
+            }
         }
-        let mut last = None;
-        for lease in leases {
-            let seconds =
-                self.endpoints.look_up_lease(lease, deadline.restarted()).await?.value.ttl();
-            // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
-            last = last.max(u64::try_from(seconds).ok().map(|s| Duration::from_secs(s.max(1))));
-        }
-        Ok(last)
+        Ok(ttls)
     }
 
     pub(super) async fn delete_holders(

@@ -3,6 +3,7 @@
 
 mod baseline;
 mod fsync;
+mod holders;
 mod inspect;
 mod list;
 mod servers;
@@ -24,6 +25,14 @@ impl AdminOps for Shared {
 
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
         self.read_holder(key, deadline).await
+    }
+
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        self.read_holders(keys, deadline).await
+    }
+
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        self.read_held(keys, deadline).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
@@ -52,6 +61,20 @@ impl AdminOps for Shared {
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         self.write_watermark(name, value, deadline).await
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        self.write_watermarks(raises, deadline).await
+    }
+
+    async fn raise_watermark_from(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        self.replace_watermark(name, expected, value, deadline).await
     }
 
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {

@@ -58,6 +58,49 @@ impl Shared {
         value: u64,
         deadline: Deadline,
     ) -> Result<()> {
+        let response = self.endpoints.txn(self.raise(name, value), deadline).await?.value;
+        check_previous(name, &response)
+    }
+
+    pub(super) async fn write_watermarks(
+        &self,
+        raises: &[(Key, u64)],
+        deadline: Deadline,
+    ) -> Result<()> {
+        let nested = raises.iter().map(|(name, value)| TxnOp::txn(self.raise(name, *value)));
+        // etcd applies its quota only to a transaction that has a put at its top level, in either
+        // branch. Without a comparison, the second branch never runs.
+        let put = |(name, _): &(Key, u64)| TxnOp::put(watermark_key(&self.prefix, name), [], None);
+        let txn = Txn::new()
+            .and_then(nested.collect::<Vec<_>>())
+            .or_else(Vec::from_iter(raises.first().map(put)));
+        let response = self.endpoints.txn(txn, deadline).await?.value;
+
+        for ((name, _), part) in raises.iter().zip(response.op_responses()) {
+            if let TxnOpResponse::Txn(raise) = part {
+                check_previous(name, &raise)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn replace_watermark(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        let key = watermark_key(&self.prefix, name);
+        let expected = value::encode_watermark(expected);
+        let txn = Txn::new()
+            .when([Compare::value(key.clone(), CompareOp::Equal, expected)])
+            .and_then([TxnOp::put(key, value::encode_watermark(value), None)]);
+        Ok(self.endpoints.txn(txn, deadline).await?.value.succeeded())
+    }
+
+    /// The transaction that raises one watermark.
+    fn raise(&self, name: &Key, value: u64) -> Txn {
         let key = watermark_key(&self.prefix, name);
         let value = value::encode_watermark(value);
         let put = |options| TxnOp::put(key.clone(), value.clone(), options);
@@ -68,16 +111,13 @@ impl Shared {
         // The stored value must be from zero to `value`. etcd has only strict comparisons, and they
         // are false for a missing key.
         let zero = value::encode_watermark(0);
-        let raise = Txn::new()
+        Txn::new()
             .when([
                 Compare::value(key.clone(), CompareOp::Greater, &zero[1..]),
                 Compare::value(key.clone(), CompareOp::Less, [&value[..], &[0]].concat()),
             ])
             .and_then([put(Some(PutOptions::new().with_prev_key()))])
-            .or_else([TxnOp::txn(create)]);
-        let response = self.endpoints.txn(raise, deadline).await?.value;
-        // Text that is not a number can sort anywhere.
-        parse(name, previous_value(&response).as_ref()).map(drop)
+            .or_else([TxnOp::txn(create)])
     }
 
     pub(super) async fn delete_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
@@ -109,6 +149,11 @@ impl Shared {
         let last = if page.more() { page.kvs().last() } else { None };
         Ok(Page::new(names.collect(), last.map(|kv| Cursor::new([kv.key(), &[0]].concat()))))
     }
+}
+
+/// Text that is not a number can sort anywhere, so the comparisons of a raise do not detect it.
+fn check_previous(name: &Key, raise: &TxnResponse) -> Result<()> {
+    parse(name, previous_value(raise).as_ref()).map(drop)
 }
 
 /// The key that a raise has found, whether or not it replaced the value.

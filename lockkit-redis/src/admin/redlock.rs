@@ -147,7 +147,7 @@ impl AdminOps for RedlockBackend {
 
     async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
         let read = |script| {
-            self.gather(self.run_on_watermark(script, name, None, deadline, watermark::parse))
+            self.gather(self.run_on_watermark(script, name, &[], deadline, watermark::parse))
         };
         let values = read_or_peek(read).await?;
         let highest = values.iter().copied().max().unwrap_or(0);
@@ -176,7 +176,7 @@ impl AdminOps for RedlockBackend {
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
         let existed = |_: &Key, reply: &Value| reply::applied(reply).map(u64::from);
         let mut results =
-            self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None, deadline, existed);
+            self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, &[], deadline, existed);
         Ok(self.require(self.instances.len(), &mut results).await?.contains(&1))
     }
 
@@ -248,7 +248,7 @@ impl RedlockBackend {
         let results = self.run_on_watermark(
             &scripts::RAISE_WATERMARK,
             name,
-            Some(value),
+            &[value],
             deadline,
             watermark::parse,
         );
@@ -261,11 +261,11 @@ impl RedlockBackend {
         &self,
         script: &'static Script,
         name: &Key,
-        value: Option<u64>,
+        args: &[u64],
         deadline: Deadline,
         parse: fn(&Key, &Value) -> Result<u64>,
     ) -> FanOut<u64> {
-        let request = Arc::new(watermark::request(script, &self.namespace, name, value).1);
+        let request = Arc::new(watermark::request(script, &self.namespace, name, args).1);
         let deadline = deadline.restarted();
         let name = name.clone();
 

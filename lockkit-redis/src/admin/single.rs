@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockkit_core::support::DataLoss;
+use lockkit_core::support::{DataLoss, inspect_each};
 use lockkit_core::{
     AdminOps, Baseline, BootInstant, Cursor, Deadline, Error, Holder, Key, Member, Page, Result,
     Server, Which,
@@ -34,6 +34,9 @@ const FENCE_WAIT: Duration = Duration::from_secs(1);
 
 /// How many successive holders `inspect` waits for. Very short claims never store a fencing token.
 const MAX_HOLDERS: usize = 8;
+
+/// How many keys are inspected at a time. Their requests share one connection.
+const CONCURRENT_INSPECTIONS: usize = 500;
 
 /// The reply of `force_release.lua` if the holder's fencing token has not been stored yet.
 const FENCE_UNKNOWN: i64 = -3;
@@ -65,14 +68,11 @@ impl AdminOps for SinglePrimaryBackend {
     }
 
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
-        let keys = self.keys(key);
-        let request = Request::script(&scripts::INSPECT, &keys, Vec::new());
         let give_up_at = BootInstant::now() + FENCE_WAIT.min(deadline.timeout());
         let mut seen = HashSet::new();
 
         loop {
-            let response = self.send(keys.slot(), &request, deadline).await?;
-            let mut holder = reply::inspect(&response.first())?;
+            let mut holder = self.read_holder(key, deadline).await?;
             if self.options.fair
                 && let Some(holder) = &mut holder
             {
@@ -92,6 +92,15 @@ impl AdminOps for SinglePrimaryBackend {
             }
             sleep(FENCE_WRITE_DELAY).await;
         }
+    }
+
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        inspect_each(self, keys, CONCURRENT_INSPECTIONS, deadline).await
+    }
+
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        let reads: Vec<_> = keys.iter().map(|key| self.read_holder(key, deadline)).collect();
+        Ok(try_join_all(reads).await?.iter().map(Option::is_some).collect())
     }
 
     async fn list(
@@ -185,7 +194,7 @@ impl AdminOps for SinglePrimaryBackend {
     }
 
     async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
-        let read = |script| self.run_on_watermark(script, name, None, deadline);
+        let read = |script| self.run_on_watermark(script, name, &[], deadline);
         watermark::parse(name, &read_or_peek(read).await?)
     }
 
@@ -196,7 +205,7 @@ impl AdminOps for SinglePrimaryBackend {
 
         let read = |script| async move {
             let steps =
-                names.iter().map(|name| watermark::request(script, &self.namespace, name, None).1);
+                names.iter().map(|name| watermark::request(script, &self.namespace, name, &[]).1);
             let sequence = Request::Sequence(steps.collect());
             // Only a cluster uses the slot.
             let result = self.send(0, &sequence, deadline).await;
@@ -207,26 +216,43 @@ impl AdminOps for SinglePrimaryBackend {
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
-        let slot = Keys::watermark(&self.namespace.prefix, name).slot();
-        self.client.check_may_record(slot, deadline).await?;
-        let reply =
-            self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), deadline).await?;
-        watermark::parse(name, &reply)?;
+        self.raise(name, &[value], deadline).await.map(drop)
+    }
 
-        if is_job_record(name)
-            && let Ok(node) = self.client.topology.node(slot).await
-        {
-            // The client may have skipped the preflight check, or the primary may have changed.
-            if node.latest_info.is_unknown() {
-                let _ = info::fetch(&node, deadline.restarted().one_request()).await;
-            }
-            deployment::warn_about_job_records(&self.core, &node, self.usage());
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        if self.client.topology.is_cluster() {
+            let missing = "order among the requests to several nodes";
+            return Err(Error::unsupported(self.core.capabilities().name, missing));
+        }
+
+        // Only a cluster uses the slot.
+        self.client.check_may_record(0, deadline).await?;
+        let steps = raises.iter().map(|(name, value)| {
+            watermark::request(&scripts::RAISE_WATERMARK, &self.namespace, name, &[*value]).1
+        });
+        let result = self.send(0, &Request::Sequence(steps.collect()), deadline).await;
+        let replies = result.map_err(|error| error.context("watermarks".to_owned()))?.values;
+        for ((name, _), reply) in raises.iter().zip(&replies) {
+            watermark::parse(name, reply)?;
+        }
+        if raises.iter().any(|(name, _)| is_job_record(name)) {
+            self.warn_about_job_records(0, deadline).await;
         }
         Ok(())
     }
 
+    async fn raise_watermark_from(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        Ok(self.raise(name, &[value, expected], deadline).await? == value)
+    }
+
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
-        let reply = self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None, deadline).await?;
+        let reply = self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, &[], deadline).await?;
         reply::applied(&reply)
     }
 
@@ -260,14 +286,42 @@ impl SinglePrimaryBackend {
         self.watermark(&Key::new("preflight")?, deadline).await.map(drop)
     }
 
+    /// Reads the holder without waiting for its fencing token.
+    async fn read_holder(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        let keys = self.keys(key);
+        let request = Request::script(&scripts::INSPECT, &keys, Vec::new());
+        reply::inspect(&self.send(keys.slot(), &request, deadline).await?.first())
+    }
+
+    /// Runs `raise_watermark.lua` with `args`, and returns the resulting value.
+    async fn raise(&self, name: &Key, args: &[u64], deadline: Deadline) -> Result<u64> {
+        let slot = Keys::watermark(&self.namespace.prefix, name).slot();
+        self.client.check_may_record(slot, deadline).await?;
+        let reply = self.run_on_watermark(&scripts::RAISE_WATERMARK, name, args, deadline).await?;
+        let value = watermark::parse(name, &reply)?;
+        if is_job_record(name) {
+            self.warn_about_job_records(slot, deadline).await;
+        }
+        Ok(value)
+    }
+
+    async fn warn_about_job_records(&self, slot: u16, deadline: Deadline) {
+        let Ok(node) = self.client.topology.node(slot).await else { return };
+        // The client may have skipped the preflight check, or the primary may have changed.
+        if node.latest_info.is_unknown() {
+            let _ = info::fetch(&node, deadline.restarted().one_request()).await;
+        }
+        deployment::warn_about_job_records(&self.core, &node, self.usage());
+    }
+
     async fn run_on_watermark(
         &self,
         script: &'static Script,
         name: &Key,
-        value: Option<u64>,
+        args: &[u64],
         deadline: Deadline,
     ) -> Result<Value> {
-        let (slot, request) = watermark::request(script, &self.namespace, name, value);
+        let (slot, request) = watermark::request(script, &self.namespace, name, args);
         let result = self.send(slot, &request, deadline).await;
         Ok(result
             .map_err(|error| error.context(format!("watermark `{}`", name.redacted())))?

@@ -52,10 +52,10 @@ pub(super) fn request(
     script: &'static Script,
     namespace: &Namespace,
     name: &Key,
-    value: Option<u64>,
+    values: &[u64],
 ) -> (u16, Request) {
     let keys = Keys::watermark(&namespace.prefix, name);
-    let args = value.iter().map(|value| value.to_string().into()).collect();
+    let args = values.iter().map(|value| value.to_string().into()).collect();
     (keys.slot(), Request::Script { script, keys: vec![keys.base().to_vec()], args })
 }
 

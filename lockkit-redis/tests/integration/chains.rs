@@ -1,6 +1,6 @@
 //! Claims that a client stores behind its own. The conformance suite has the cases for all backends.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use conformance_tests::eventually;
@@ -9,7 +9,7 @@ use conformance_tests::servers::Redis;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lockkit_core::{
     Acquire, Attempt, Claim, Contender, Deadline, DistributedLock, Guard, Key, LockExt, Mode,
-    Released, Renewal, Result, Stage, Which,
+    Released, Renewal, Result, Stage, Token, Which,
 };
 use lockkit_redis::RedisLock;
 use tokio::time::{sleep, timeout};
@@ -17,6 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::eviction::{evict, evicting};
 use crate::helpers::keys;
 use crate::helpers::single_server::*;
+
+static CLIENT: LazyLock<Token> = LazyLock::new(Token::new);
 
 const KEY: &str = "k";
 const LATENCY: Duration = Duration::from_millis(20);
@@ -30,7 +32,7 @@ fn contend(lock: &RedisLock) -> Box<dyn Contender> {
 }
 
 async fn join(claim: &mut Box<dyn Contender>) -> Result<Attempt> {
-    claim.join_chain();
+    claim.join_chain(*CLIENT);
     claim.attempt(Stage::Wait, deadline()).await
 }
 

@@ -69,6 +69,13 @@ impl SqlAdmin {
         };
         Self { client, strategy, watermarks, grace, list, privileges, baseline }
     }
+
+    async fn read_holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        let holders = self.client.within(deadline, self.strategy.holders(keys, deadline)).await;
+        let mut holders = empty_if_withheld(holders)?;
+        holders.resize(keys.len(), None);
+        Ok(holders)
+    }
 }
 
 /// The engine does not cancel these methods, so each limits its requests with [`Client::within`] or
@@ -97,6 +104,18 @@ impl AdminOps for SqlAdmin {
             check_lock_table(&self.client, Command::Select, deadline).await?;
         }
         Ok(holder)
+    }
+
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        let holders = self.read_holders(keys, deadline).await?;
+        if holders.contains(&None) {
+            check_lock_table(&self.client, Command::Select, deadline).await?;
+        }
+        Ok(holders)
+    }
+
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        Ok(self.read_holders(keys, deadline).await?.iter().map(Option::is_some).collect())
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
@@ -139,7 +158,22 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
-        self.client.within(deadline, self.watermarks.raise(name, value, deadline)).await
+        self.raise_watermarks(&[(name.clone(), value)], deadline).await
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        self.client.within(deadline, self.watermarks.raise(raises, deadline)).await
+    }
+
+    async fn raise_watermark_from(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        let replace = self.watermarks.replace(name, expected, value, deadline);
+        self.client.within(deadline, replace).await
     }
 
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {

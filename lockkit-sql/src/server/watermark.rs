@@ -165,15 +165,44 @@ impl Watermarks {
         }
     }
 
-    pub(crate) async fn raise(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+    /// A refusal that begins during a job must not cost its record.
+    async fn approve_unless_held(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        let dialect = self.client.dialect;
-        // A refusal that begins during a job must not cost its record.
         if !client.has_held() && !client.connector.is_approved() {
             Box::pin(client.approve(client.connect(deadline), deadline)).await?;
         }
+        Ok(())
+    }
 
-        let statement = |table: &str| sql::raise(dialect, table, name, value);
+    /// Returns whether the watermark was `expected`, and is now `value`.
+    pub(crate) async fn replace(
+        &self,
+        name: &Key,
+        expected: u64,
+        value: u64,
+        deadline: Deadline,
+    ) -> Result<bool> {
+        self.approve_unless_held(deadline).await?;
+        let dialect = self.client.dialect;
+        let statement = |table: &str| sql::replace(dialect, table, name, expected, value);
+        if dialect == Dialect::Postgres {
+            let (_, result) = self.locate_and_run(Access::Raise, statement, deadline).await?;
+            // The first row locates the table.
+            return Ok(result.rows.len() > 1);
+        }
+
+        let place = Place::default();
+        match self.write(&statement(&self.table(&place)), deadline).await {
+            Ok(result) => Ok(result.affected > 0),
+            Err(error) if error.code == Some(Code::MissingTable) => Ok(false),
+            Err(error) => Err(self.explain(Access::Raise, &place, error)),
+        }
+    }
+
+    pub(crate) async fn raise(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        self.approve_unless_held(deadline).await?;
+        let dialect = self.client.dialect;
+        let statement = |table: &str| sql::raise(dialect, table, raises);
         let raise =
             async |place: &Place| self.write(&statement(&self.table(place)), deadline).await;
         let explain = |place: &Place, error| self.explain(Access::Raise, place, error);

@@ -15,12 +15,14 @@ mod watermark;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use lockkit_core::support::inspect_each;
 use lockkit_core::{
     AdminOps, Baseline, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which,
 };
 use tokio::runtime::Handle;
 
 use self::deployment::Thoroughness;
+use self::list::PAGE_SIZE;
 use crate::error::RequestResult;
 use crate::store::{Retries, Store};
 
@@ -35,6 +37,16 @@ impl AdminOps for Store {
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
         let lock = self.lock_path(key)?;
         self.with_retries(deadline, || self.read_holder(&lock)).await
+    }
+
+    /// The driver pipelines the requests.
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        inspect_each(self, keys, PAGE_SIZE, deadline).await
+    }
+
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        let locks = keys.iter().map(|key| self.lock_path(key)).collect::<Result<Vec<_>>>()?;
+        self.with_retries(deadline, || self.read_held(&locks)).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {

@@ -44,13 +44,16 @@ struct HolderJson {
 
 impl KeyState {
     pub(crate) async fn fetch(lock: &LockClient, key: &Key) -> crate::Result<Self> {
-        let inspected = lock.inspect(key).await?;
+        Ok(Self::of(lock, key, lock.inspect(key).await?))
+    }
+
+    pub(crate) fn of(lock: &LockClient, key: &Key, inspected: Option<Holder>) -> Self {
         let state = if inspected.is_some() { "held" } else { "free" };
-        Ok(Self {
+        Self {
             holder: inspected.as_ref().map(HolderJson::from),
             inspected,
             ..Self::new(lock, key, state)
-        })
+        }
     }
 
     /// The state of a key if the store is unavailable or cannot report holders.

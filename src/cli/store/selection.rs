@@ -7,7 +7,7 @@
 //! - A URL in another tool's format, or with quotes or `NAME=`.
 //! - An empty or blank URL or URL file, from any source, unless another source takes precedence.
 //!   With `--lock`, this covers `LOCKKIT_LOCK_<NAME>_URL` for every lock in the file.
-//! - `--config` without `--lock` or a URL flag.
+//! - `--config` without `--lock` or a URL flag, except in `doctor`, which then checks every lock.
 //! - A `LOCKKIT_MIGRATE_FROM` that is empty, or that is set while a flag selects the store without
 //!   `--migrate-from`. The value `none`, in the variable or the flag, disables it.
 //! - `jobs --check URL` without `--url`, which would look for jobs with that prefix.
@@ -92,7 +92,7 @@ impl Source {
     fn open(&self) -> crate::Result<LockClient> {
         match self {
             Self::Url(url) => crate::open(url),
-            Self::Named(lock) => lock.open(),
+            Self::Named(lock) => lock.open_unshared(),
         }
     }
 }
@@ -139,6 +139,20 @@ impl SelectedStore {
         variables: &Variables,
     ) -> Result<Self, Exit> {
         Self::new(Source::Url(url.to_owned()), requirements, variables)
+    }
+
+    /// Selects each lock of the configuration file, which is read only once.
+    pub(crate) fn each_named(
+        store: &StoreArgs,
+        variables: &Variables,
+    ) -> Result<Vec<(String, Self)>, Exit> {
+        let (config, warning) = read_config(store.config.as_deref(), variables)?;
+        let select = |lock: &NamedLock| {
+            let selection = Self::new(Source::Named(lock.clone()), &store.requirements, variables)?;
+            let warnings = Vec::from_iter(warning.clone());
+            Ok((lock.name().to_owned(), Self { warnings, ..selection }))
+        };
+        config.locks().map(select).collect()
     }
 
     /// Selects the store. Flags take precedence, so that a forgotten environment variable cannot
@@ -247,6 +261,11 @@ impl SelectedStore {
     }
 }
 
+/// Whether a flag or a variable names a store to migrate from.
+pub(crate) fn names_old_store(store: &StoreArgs, variables: &Variables) -> Result<bool, Exit> {
+    Ok(old_url(store, variables)?.0.is_some())
+}
+
 /// Returns the URL of the store to migrate from, and a warning.
 fn old_url(
     store: &StoreArgs,
@@ -269,12 +288,20 @@ fn old_url(
 }
 
 fn from_config(name: &str, flag: Option<&Path>, variables: &Variables) -> crate::Result<Resolved> {
+    let (config, warning) = read_config(flag, variables)?;
+    Ok((Source::Named(config.lock(name)?.clone()), warning))
+}
+
+/// Reads the configuration file that the `flag` or the environment selects, and returns it with a warning.
+fn read_config(
+    flag: Option<&Path>,
+    variables: &Variables,
+) -> crate::Result<(Config, Option<String>)> {
     let path = flag.map(PathBuf::from).or_else(|| variables.get(CONFIG).map(Into::into));
     let warning = (path.is_none() && variables.first([CONFIG]).is_some())
         .then(|| format!("{CONFIG} is empty; using {} in the working directory", Config::FILE));
     let path = path.unwrap_or_else(|| PathBuf::from(Config::FILE));
-    let config = Config::read_with(path, variables.file_entries())?;
-    Ok((Source::Named(config.lock(name)?.clone()), warning))
+    Ok((Config::read_with(path, variables.file_entries())?, warning))
 }
 
 fn from_url_file(path: &Path) -> Result<Resolved, Exit> {

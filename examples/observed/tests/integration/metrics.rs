@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use conformance_tests::eventually;
 use conformance_tests::servers::{Redis, RedisBuilder, free_port};
+use lockkit::config::Config;
 use lockkit::fencing::FenceCheck;
 use lockkit::{Error, Event, EventKind, Events, LockExt, Metrics, Request, Which, connect};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -205,6 +206,24 @@ async fn every_metric_has_the_expected_value() {
         lock.acquire(format!("name:{n}")).await.unwrap().release().await.unwrap();
     }
     assert_eq!(scrape().await.0.len(), scraped.0.len());
+
+    // Named locks have their own series, and a pool that has a free key does not fail.
+    let text = "[lock.cache]\nurl = 'memory:metrics'\n[lock.stock]\nurl = 'memory:metrics'";
+    let config = Config::parse(text, []).unwrap();
+    let pool = || (0..20).map(|n| Request::new(format!("seat:{n}")).timeout(Duration::ZERO));
+    let mut seats = Vec::new();
+    for (name, calls) in [("cache", 20), ("stock", 1)] {
+        let named = config.connect(name).await.unwrap();
+        named.subscribe(Metrics::new());
+        for _ in 0..calls {
+            seats.push(named.any(pool()).await);
+        }
+        assert!(named.core().flush_events(Duration::from_secs(30)).await);
+    }
+    let named = scrape().await;
+    assert_eq!(named.value("lockkit_held", "lock=\"cache\""), 20.0);
+    assert_eq!(named.value("lockkit_acquire_failed_total", "lock=\"cache\""), 0.0);
+    assert_eq!(named.value("lockkit_acquire_failed_total", "lock=\"stock\""), 1.0);
 
     // The dashboard and the alert rules use exactly the exported metrics.
     let names = scraped.names();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Admin;
 #[cfg(doc)]
 use super::AdminOps;
-use super::call::{Call, Method};
+use super::call::Call;
 use crate::api::{Core, DistributedLock};
 use crate::backend::{Deadline, check_watermark};
 use crate::machine::admission::Priority;
@@ -17,6 +17,9 @@ use crate::types::{
 /// The limit that [`AdminOps::watermarks`] promises. By default, an etcd transaction has at most 128
 /// operations.
 const WATERMARKS_PER_REQUEST: usize = 100;
+
+/// The limit that [`AdminOps::holders`] and [`AdminOps::held`] guarantee.
+const KEYS_PER_REQUEST: usize = 500;
 
 const READ: Priority = Priority::Acquire;
 
@@ -88,6 +91,26 @@ impl<'a> Administrator<'a> {
         Ok(holder.await?.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
     }
 
+    /// See [`AdminOps::holders`]. There may be any number of `keys`.
+    pub async fn holders(self, keys: &[Key]) -> Result<Vec<Option<Holder>>> {
+        let is_declared = self.core.capabilities().inspection;
+        let call = self.prepare_if(is_declared, "holder inspection", READ)?;
+        let holders = call
+            .for_each(keys, KEYS_PER_REQUEST, |admin, keys, deadline| admin.holders(keys, deadline))
+            .await?;
+
+        let offset = self.core.settings().fence_offset;
+        Ok(holders.into_iter().map(|holder| Some(offset.apply_to(holder?))).collect())
+    }
+
+    /// See [`AdminOps::held`]. There may be any number of `keys`.
+    pub async fn held(self, keys: &[Key]) -> Result<Vec<bool>> {
+        let is_declared = self.core.capabilities().inspection;
+        let call = self.prepare_if(is_declared, "holder inspection", READ)?;
+        call.for_each(keys, KEYS_PER_REQUEST, |admin, keys, deadline| admin.held(keys, deadline))
+            .await
+    }
+
     /// See [`DistributedLock::list`].
     pub async fn list(self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let is_declared = self.core.capabilities().inspection;
@@ -140,22 +163,10 @@ impl<'a> Administrator<'a> {
     pub async fn watermarks(self, names: &[impl AsRef<str>]) -> Result<Vec<u64>> {
         let call = self.prepare("watermarks", READ)?;
         let names = names.iter().map(Key::new).collect::<Result<Vec<_>>>()?;
-        let method: Method<Arc<[Key]>, Vec<u64>> =
-            |admin, names, deadline| admin.watermarks(names, deadline);
-
-        let mut values = Vec::new();
-        for batch in names.chunks(WATERMARKS_PER_REQUEST) {
-            let read = call.repeat(batch.into(), method).await?;
-            if read.len() != batch.len() {
-                return Err(Error::configuration(format!(
-                    "the backend returned {} values for {} watermarks",
-                    read.len(),
-                    batch.len()
-                )));
-            }
-            values.extend(read);
-        }
-        Ok(values)
+        call.for_each(&names, WATERMARKS_PER_REQUEST, |admin, names, deadline| {
+            admin.watermarks(names, deadline)
+        })
+        .await
     }
 
     /// See [`AdminOps::raise_watermark`]. A `value` above `i64::MAX` is a configuration error.
@@ -164,6 +175,36 @@ impl<'a> Administrator<'a> {
         check_watermark(value)?;
         call.repeat((Key::new(name)?, value), |admin, (name, value), deadline| {
             admin.raise_watermark(name, *value, deadline)
+        })
+        .await
+    }
+
+    /// See [`AdminOps::raise_watermarks`]. A value above `i64::MAX` is a configuration error.
+    pub async fn raise_watermarks(self, raises: &[(Key, u64)]) -> Result<()> {
+        let call = self.prepare("watermarks", WRITE)?;
+        for (_, value) in raises {
+            check_watermark(*value)?;
+        }
+        if raises.is_empty() {
+            return Ok(());
+        }
+        let raises: Arc<[_]> = raises.into();
+        call.repeat(raises, |admin, raises, deadline| admin.raise_watermarks(raises, deadline))
+            .await
+    }
+
+    /// See [`AdminOps::raise_watermark_from`]. It is a configuration error unless `expected` is above zero
+    /// and below `value`, which is at most `i64::MAX`.
+    pub async fn raise_watermark_from(self, name: &str, expected: u64, value: u64) -> Result<bool> {
+        let call = self.prepare("watermarks", WRITE)?;
+        check_watermark(value)?;
+        if !(1..value).contains(&expected) {
+            let message = format!("cannot raise a watermark from {expected} to {value}");
+            return Err(Error::configuration(message));
+        }
+        let args = (Key::new(name)?, expected, value);
+        call.repeat(args, |admin, (name, expected, value), deadline| {
+            admin.raise_watermark_from(name, *expected, *value, deadline)
         })
         .await
     }

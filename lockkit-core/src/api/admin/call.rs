@@ -79,6 +79,28 @@ impl Call<'_> {
         self.core.run_with_retry(|| self.attempt(args.clone(), method, timeout)).await
     }
 
+    /// Reads one value for each of `names`, with at most `limit` of them in each request.
+    pub(super) async fn for_each<T: Send + 'static>(
+        &self,
+        names: &[Key],
+        limit: usize,
+        method: Method<Arc<[Key]>, Vec<T>>,
+    ) -> Result<Vec<T>> {
+        let mut values = Vec::with_capacity(names.len());
+        for batch in names.chunks(limit) {
+            let read = self.repeat(batch.into(), method).await?;
+            if read.len() != batch.len() {
+                return Err(Error::configuration(format!(
+                    "the backend returned {} values for {} names",
+                    read.len(),
+                    batch.len()
+                )));
+            }
+            values.extend(read);
+        }
+        Ok(values)
+    }
+
     /// Reads one page of the names that start with `prefix`.
     pub(super) async fn page(
         &self,

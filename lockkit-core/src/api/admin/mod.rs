@@ -2,7 +2,9 @@
 
 mod administrator;
 mod call;
+mod inspect_each;
 mod ops;
 
 pub use self::administrator::Administrator;
+pub use self::inspect_each::inspect_each;
 pub use self::ops::{Admin, AdminOps};

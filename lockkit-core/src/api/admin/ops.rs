@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use super::inspect_each;
 use crate::api::{Baseline, Core};
 use crate::backend::Deadline;
 use crate::types::{
     Cursor, DataLoss, Error, Failure, Holder, Key, Member, Page, Result, Server, Which,
 };
 use crate::util::read_in_order;
+
+/// How many keys [`AdminOps::holders`] inspects at a time by default. A backend may have few connections.
+const CONCURRENT_INSPECTIONS: usize = 16;
 
 /// Declares a method of [`AdminOps`], whose future must be `Send`. `async fn` cannot express that.
 macro_rules! send_method {
@@ -117,6 +121,23 @@ operations! {
         unsupported("holder inspection")
     }
 
+    /// Returns the holder of each of `keys`, of which there are at most 500. A key that other data blocks
+    /// has none.
+    ///
+    /// The default implementation [inspects](crate::support::inspect_each) a few at a time.
+    async fn holders(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<Option<Holder>>> {
+        inspect_each(self, keys, CONCURRENT_INSPECTIONS, deadline).await
+    }
+
+    /// Returns, for each of `keys`, whether a holder is certain to refuse an exclusive claim. There are at
+    /// most 500.
+    ///
+    /// Implement it if that takes about one round trip. Without it, [`any`](crate::LockExt::any) tries one
+    /// key after another.
+    async fn held(&self, keys: &[Key], deadline: Deadline) -> Result<Vec<bool>> {
+        unsupported("support for reading several keys")
+    }
+
     /// Returns one page of the held keys that start with `prefix`, as
     /// [`DistributedLock::list`](crate::DistributedLock::list) describes.
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
@@ -167,6 +188,22 @@ operations! {
     /// most `i64::MAX`. Raising a watermark to zero checks that the client may write it.
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         unsupported("watermarks")
+    }
+
+    /// Raises a few different watermarks with one request, in order or atomically. After an error, any of
+    /// them may have been raised.
+    ///
+    /// Without this method, or after an error, jobs raise their watermarks one by one.
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        unsupported("support for raising several watermarks")
+    }
+
+    /// Atomically raises the watermark `name` to `value`, if it is `expected`, which is lower but not zero.
+    /// Returns whether it has. If the request was repeated, the result may be `false` although it has.
+    ///
+    /// This method is optional. It saves a job with a period one round trip.
+    async fn raise_watermark_from(&self, name: &Key, expected: u64, value: u64, deadline: Deadline) -> Result<bool> {
+        unsupported("support for conditional writes of watermarks")
     }
 
     /// Deletes the watermark `name`, and returns whether it existed.

@@ -15,11 +15,13 @@ mod tests;
 
 use std::cell::Cell;
 use std::fmt;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -35,6 +37,7 @@ const MIN_PENDING: usize = 4;
 
 thread_local! {
     static IS_DROPPING_GUARD: Cell<bool> = const { Cell::new(false) };
+    static IS_POLLING_GROUP: Cell<bool> = const { Cell::new(false) };
 }
 
 /// What all members of a batch request.
@@ -158,7 +161,8 @@ impl<S: Batch> Batcher<S> {
     pub fn begin(self: Arc<Self>) -> Pending<S> {
         let others = self.pending.fetch_add(1, Ordering::Relaxed);
         let must_go_first = S::KEEPS_ORDER && IS_DROPPING_GUARD.get();
-        let is_busy = others >= MIN_PENDING || self.counter.ignores_pending();
+        let is_busy =
+            others >= MIN_PENDING || IS_POLLING_GROUP.get() || self.counter.ignores_pending();
         Pending { batcher: self, should_batch: is_busy && !must_go_first }
     }
 
@@ -284,6 +288,27 @@ pub(crate) fn while_dropping_guard<R>(send: impl FnOnce() -> R) -> R {
     let result = send();
     IS_DROPPING_GUARD.set(before);
     result
+}
+
+/// Runs the `requests` of one call concurrently. If there are several, even the first joins a batch, so that
+/// they need few connections.
+pub(crate) async fn join_group<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    /// Restores the flag even after a panic.
+    struct Restore(bool);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_POLLING_GROUP.set(self.0);
+        }
+    }
+
+    let is_group = requests.len() > 1;
+    let mut all = pin!(join_all(requests));
+    poll_fn(|cx| {
+        let _restore = Restore(IS_POLLING_GROUP.replace(is_group));
+        all.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// The right to form the next batch, and then that batch's place among those in flight.

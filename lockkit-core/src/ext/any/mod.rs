@@ -1,14 +1,18 @@
 //! Acquires one key of a pool.
 //!
-//! A *scan* tries the keys one at a time, in random order, so a caller never blocks a key that it does
+//! A [scan] tries the keys one at a time, in random order, so a caller never blocks a key that it does
 //! not keep. If they are busy, the caller [waits](wait).
 
+mod report;
+mod scan;
 mod wait;
 
 use std::collections::HashSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use self::report::Report;
+use self::scan::Scan;
 use crate::api::{Acquire, Core, DistributedLock, Guard};
 use crate::machine::{Outage, timing};
 use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Request, Result, Wait};
@@ -29,15 +33,16 @@ where
     let started = core.scheduler().now();
     requests.iter_mut().for_each(|request| core.begin_call(request));
     fastrand::shuffle(&mut requests);
-    let pool = Pool { lock, name, requests };
+    let report = Report::begin(core, name.clone());
+    let pool = Pool { lock, name, requests, started };
     let result = if timeout.is_zero() {
-        pool.scan().await
+        pool.try_each().await
     } else if core.capabilities().lease == LeaseKind::Connection || attempts.is_some() {
         pool.poll(started + timeout, attempts).await
     } else {
         pool.wait(started + timeout).await
     };
-    match result {
+    let result = match result {
         // The error describes the whole pool, whichever key was the last to fail.
         Err(Error::NotAcquired(last)) => Err(Error::NotAcquired(Box::new(NotAcquired {
             holder: if pool.requests.len() == 1 { last.holder } else { None },
@@ -49,7 +54,9 @@ where
             ..*last
         }))),
         result => result,
-    }
+    };
+    report.end(&result);
+    result
 }
 
 /// Validates the requests, and returns the first key.
@@ -93,6 +100,7 @@ struct Pool<'a, L: ?Sized> {
     /// The first key in the caller's list, which stands for the pool in errors.
     name: Key,
     requests: Vec<Request>,
+    started: BootInstant,
 }
 
 impl<L: DistributedLock + ?Sized> Pool<'_, L> {
@@ -100,17 +108,22 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         self.lock.core().scheduler().now()
     }
 
-    fn acquire(&self, request: Request, deadline: BootInstant) -> Acquire {
+    /// Returns one step of the call, which ends by `deadline`.
+    fn acquire(&self, mut request: Request, deadline: BootInstant) -> Acquire {
+        let now = self.now();
+        request.call_age = Some(now.since(self.started));
         let acquire = self.lock.acquire_with(request);
-        acquire.end_within(deadline.since(self.now()));
+        acquire.end_within(deadline.since(now));
         acquire
     }
 
     /// Tries each key until one is free or an attempt fails.
-    async fn scan(&self) -> Result<Guard> {
+    async fn try_each(&self) -> Result<Guard> {
+        let mut scan = Scan::new(self, BootInstant::FAR_FUTURE);
         let mut result = Err(Error::configuration("the pool is empty"));
-        for request in &self.requests {
-            result = self.lock.acquire_with(request.clone().timeout(Duration::ZERO)).await;
+        while let Some((_, tried)) = scan.try_next(|request| request.timeout(Duration::ZERO)).await
+        {
+            result = tried;
             if !result.as_ref().is_err_and(Error::is_busy) {
                 break;
             }
@@ -151,11 +164,14 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         let mut rounds = 0_u32;
         loop {
             rounds = rounds.saturating_add(1);
-            for (index, request) in self.requests.iter().enumerate() {
+            let mut scan = Scan::new(self, deadline);
+            loop {
                 let sent = self.now();
                 // Unlike a zero timeout, this lets the try outlast `op_timeout` on a slow store.
-                let single = request.clone().attempts(NonZeroU32::MIN);
-                let error = match self.acquire(single, deadline).await {
+                let single = |request: Request| request.attempts(NonZeroU32::MIN);
+                let Some((index, result)) = scan.try_next(single).await else { break };
+                let request = &self.requests[index];
+                let error = match result {
                     Err(error) if error.is_retryable() => error,
                     result => return result,
                 };
@@ -169,7 +185,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                 }
                 tolerated = timing::overdue_after(core.op_timeout_of(request), took);
                 // The pool counts as busy only if every key was.
-                if !error.is_busy() || index + 1 == self.requests.len() {
+                if !error.is_busy() || scan.is_finished() {
                     self.track_outage(&mut outage, request, sent, &error);
                     failure = Some(error);
                     break;

@@ -10,6 +10,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::Pool;
+use super::scan::Scan;
 use crate::api::{DistributedLock, Guard};
 use crate::backend::Claim;
 use crate::driver::KeyWatch;
@@ -56,14 +57,20 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         watches: &[KeyWatch],
         until: BootInstant,
     ) -> Result<Option<Guard>> {
-        let keys = self.requests.iter().zip(watches);
-        for (request, watch) in keys.filter(|(_, watch)| !watch.is_running()).take(MAX_SCAN) {
-            let error = match self.acquire(request.clone().timeout(Duration::ZERO), until).await {
+        let mut scan = Scan::new(self, until);
+        for _ in 0..MAX_SCAN {
+            scan.skip(|index| watches[index].is_running());
+            let tried = scan.try_next(|request| request.timeout(Duration::ZERO)).await;
+            let Some((index, result)) = tried else { break };
+            for held in scan.take_held() {
+                watches[held].record_busy();
+            }
+            let error = match result {
                 Err(error) if error.is_retryable() => error,
                 result => return result.map(Some),
             };
             let is_busy = error.is_busy();
-            watch.record_try(Err(error));
+            watches[index].record_try(Err(error));
             if !is_busy || self.now() >= until {
                 break;
             }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use super::attempt::Attempt;
 use super::decision::{Decision, Occupant, Outcome, Slot, Timetable, decide};
 use super::holder::{self, RenewalWatch};
-use super::names::{RecordNames, detail};
+use super::names::RecordNames;
 use super::record::{self, NONE_STARTED, Record, now, to_time};
 use super::report::{self, CallResult, JobTimes};
 use super::run::JobRun;
-use super::selection::{Handled, Selection};
+use super::selection::Selection;
+use super::writes::{Plan, Write};
 use crate::api::{Administrator, Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
 use crate::types::{BootInstant, DataLoss, Error, Key, Request, Result, Wait};
@@ -50,6 +51,14 @@ enum Acquisition {
     Locked(Guard),
     /// The key was held, and the job no longer needs this call.
     Unneeded(Decision),
+}
+
+/// An attempt that was sent to the store beside the conclusive read.
+#[derive(Debug, Clone, Copy)]
+struct EarlyAttempt {
+    attempt: Attempt,
+    /// Whether it is stored, and is all that the start of the run has to record.
+    is_sufficient: bool,
 }
 
 /// One call of `once_per` or `on_schedule`.
@@ -115,10 +124,9 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             Acquisition::Unneeded(decision) => return self.skip(decision).await,
         };
 
-        // Only this read is conclusive, because a run records its end before its release.
-        let decision = self.read(Retry::WhileHeld(&guard), None).await?;
+        let (decision, early) = self.read_while_held(&guard).await?;
         if decision.outcome == Outcome::Due {
-            return self.start(guard, decision).await;
+            return self.start(guard, decision, early).await;
         }
         // A failed release is retried in the background.
         let _ = guard.release().await;
@@ -149,6 +157,39 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         }
     }
 
+    /// Only this read is conclusive, because a run records its end before its release.
+    ///
+    /// A routine start needs one write, which is sent beside the read. It has an effect only if no other run
+    /// has started since the earlier read.
+    async fn read_while_held(&mut self, guard: &Guard) -> Result<(Decision, Option<EarlyAttempt>)> {
+        let held = Retry::WhileHeld(guard);
+        let earlier = self.record;
+        let now = now(self.core());
+        let expected = decide(&self.names.key, self.timetable, &earlier, None, self.called, now);
+        let last = match expected {
+            Ok(Decision { outcome: Outcome::Due, slot, .. }) => {
+                self.plan().only_replaced_attempt(&slot)
+            }
+            _ => None,
+        };
+        let Some(last) = last else { return Ok((self.read(held, None).await?, None)) };
+
+        let attempt = Attempt::after(Some(last), now, guard.token());
+        let name = self.names.attempt.clone();
+        let admin = Administrator::new(self.lock);
+        let write = admin.raise_watermark_from(&name, last.encode(), attempt.encode());
+        let (decision, written) = tokio::join!(self.read(held, None), write);
+        let decision = decision?;
+
+        if self.record.attempt == Some(attempt) {
+            self.record.attempt = Some(last);
+        }
+        let is_sufficient = matches!(written, Ok(true))
+            && self.record == earlier
+            && attempt.start >= decision.slot.opens;
+        Ok((decision, Some(EarlyAttempt { attempt, is_sufficient })))
+    }
+
     /// Reads the record and decides about it.
     async fn read(&mut self, retry: Retry<'_>, holder: Option<Occupant>) -> Result<Decision> {
         self.record = match Record::read(self.lock, &self.names).await {
@@ -177,8 +218,8 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             // This precedes the writes, after which no call would notice the missing record.
             self.data_loss = self.find_data_loss(retry, &slot).await?;
             self.is_first = true;
-            self.raise(retry, started, NONE_STARTED).await?;
-            self.raise(retry, &self.names.origin, slot.origin).await?;
+            let origin = Write::new(&self.names.origin, slot.origin);
+            self.write(retry, &[Write::new(started, NONE_STARTED), origin]).await?;
             self.record.origin = slot.origin;
         }
         decide(&self.names.key, self.timetable, &self.record, holder, self.called, now(self.core()))
@@ -244,19 +285,27 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         }
     }
 
-    /// Records the start of a run. The order of the steps is the reverse of [`Record::watermarks`].
-    async fn start(&mut self, guard: Guard, decision: Decision) -> Result<Begun> {
+    /// Records the start of a run.
+    async fn start(
+        &mut self,
+        guard: Guard,
+        decision: Decision,
+        early: Option<EarlyAttempt>,
+    ) -> Result<Begun> {
         let slot = &decision.slot;
-        let held = Retry::WhileHeld(&guard);
-        let attempt = Attempt::after(self.record.attempt, decision.now.max(slot.at), guard.token());
-
-        self.prepare_success(held, slot).await?;
-        self.record_attempt(held, slot, attempt).await?;
-        self.record_timetable(held).await?;
-        self.record_handled(held, slot.at, false).await?;
-        if let Some(started) = &self.names.started {
-            self.raise(held, started, slot.at).await?;
-        }
+        let attempt = match early {
+            Some(EarlyAttempt { attempt, is_sufficient: true }) => attempt,
+            _ => {
+                // An early attempt may be stored although its request has failed.
+                let known = self.record.attempt.into_iter().chain(early.map(|early| early.attempt));
+                let last = known.max_by_key(|attempt| attempt.start);
+                let attempt = Attempt::after(last, decision.now.max(slot.at), guard.token());
+                let writes = self.plan().start(slot, attempt, self.new_selection());
+                self.write(Retry::WhileHeld(&guard), &writes).await?;
+                attempt
+            }
+        };
+        self.record.origin = slot.origin;
 
         if let Some((first, count)) = self.timetable.missed(&self.record, slot) {
             report::skipped(self.core(), &self.names.key, first, count);
@@ -276,53 +325,19 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         Ok(Begun { decision, record: self.record, run: Some(run) })
     }
 
-    /// Writes the watermarks that a success needs, so that work whose success could not be recorded does
-    /// not start.
-    async fn prepare_success(&mut self, retry: Retry<'_>, slot: &Slot) -> Result<()> {
-        self.raise(retry, &self.names.origin, slot.origin).await?;
-        self.record.origin = slot.origin;
-        if self.record.success == 0 {
-            self.raise(retry, &self.names.success, 0).await?;
-        }
-        Ok(())
+    fn plan(&self) -> Plan<'_> {
+        let Self { names, timetable, record, is_first, .. } = self;
+        Plan { names, timetable: *timetable, record, is_first: *is_first }
     }
 
-    /// Also records whether `attempt` repeats a failed one.
-    async fn record_attempt(&self, retry: Retry<'_>, slot: &Slot, attempt: Attempt) -> Result<()> {
-        let has_failed = |last: Attempt| last.start >= slot.opens && !last.has_succeeded();
-        if self.record.attempt.is_some_and(has_failed) {
-            // The run does not need this watermark, so a full store must not prevent the retry.
-            let _ = self.raise(Retry::Never, &self.names.retry, attempt.start).await;
-        }
-        self.raise(retry, &self.names.attempt, attempt.encode()).await
-    }
-
-    /// Records the timetable of this call, and warns if several keep replacing each other.
-    async fn record_timetable(&self, retry: Retry<'_>) -> Result<()> {
-        let previous = self.record.selection;
-        let id = self.timetable.id();
-        let is_selected = previous.is_some_and(|previous| previous.timetable == id);
-        if is_selected && !self.is_first {
-            return Ok(());
-        }
-        let text = self.timetable.text();
-        // A schedule that is too long for a name is listed as unknown.
-        if let Some(Ok(name)) = text.map(|text| detail(&self.names.key, text)) {
-            self.raise(retry, &name, 1).await?;
-        }
-        let is_return = text.is_some() && !self.is_first;
-        let selection = Selection::after(previous, id, is_return, now(self.core()));
+    /// Returns the timetable of this call if it must be recorded, and warns if several keep replacing each
+    /// other.
+    fn new_selection(&self) -> Option<Selection> {
+        let selection = self.plan().selection(now(self.core()))?;
         if selection.alternates() {
             report::schedules_alternate(self.core(), &self.names.key);
         }
-        self.raise(retry, &self.names.selection, selection.encode()).await
-    }
-
-    /// Records that the occurrence `at` has started or is skipped.
-    async fn record_handled(&self, retry: Retry<'_>, at: u64, is_too_late: bool) -> Result<()> {
-        let Some(name) = &self.names.handled else { return Ok(()) };
-        let handled = Handled { at, is_too_late, timetable: self.timetable.id() };
-        self.raise(retry, name, handled.encode()).await
+        Some(selection)
     }
 
     /// Ends the call without a run. It fails if the schedule may only appear to be new.
@@ -340,7 +355,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     /// next call repeats any that fail.
     async fn record_skip(&self, decision: &Decision) {
         let slot = &decision.slot;
-        let _ = self.record_timetable(Retry::Never).await;
+        let _ = self.write(Retry::Never, &self.plan().select(self.new_selection())).await;
         if decision.outcome == Outcome::FirstSeen && self.is_first {
             report::skipped(self.core(), &self.names.key, slot.at, 1);
         }
@@ -348,7 +363,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             && self.record.handled.is_none_or(|last| (last.at, last.is_too_late) < (slot.at, true))
         {
             let (first, missed) = self.timetable.missed(&self.record, slot).unwrap_or((slot.at, 0));
-            let _ = self.record_handled(Retry::Never, slot.at, true).await;
+            let _ = self.write(Retry::Never, self.plan().handle(slot.at, true).as_slice()).await;
             report::skipped(self.core(), &self.names.key, first, missed + 1);
         }
     }
@@ -358,8 +373,23 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         report::outcome(self.core(), &self.names.key, result, times);
     }
 
-    async fn raise(&self, retry: Retry<'_>, name: &Key, value: u64) -> Result<()> {
-        self.retry(retry, |admin| admin.raise_watermark(name, value)).await
+    /// Sends `writes` in one request, or else one by one. On an unreliable store, only the latter is certain
+    /// to make progress.
+    async fn write(&self, retry: Retry<'_>, writes: &[Write]) -> Result<()> {
+        let raises: Vec<_> = writes.iter().map(|write| (write.name.clone(), write.value)).collect();
+        if raises.len() > 1 && Administrator::new(self.lock).raise_watermarks(&raises).await.is_ok()
+        {
+            return Ok(());
+        }
+        for Write { name, value, is_required } in writes {
+            let raise = |admin| Administrator::raise_watermark(admin, name, *value);
+            if *is_required {
+                self.retry(retry, raise).await?;
+            } else {
+                let _ = self.retry(Retry::Never, raise).await;
+            }
+        }
+        Ok(())
     }
 
     async fn retry<T, F>(

@@ -9,6 +9,7 @@
 //   call, status           the steps before the work; the view of one job
 //   run                    the steps after the work
 //   report, holder         events and warnings; the holder of the key
+//   writes                 what the start of a run records
 //   period, occurrences    the two timetables
 //   decision               the pure function that decides about a call
 //   record                 a job's watermarks
@@ -32,6 +33,7 @@ mod run;
 pub(crate) mod schedule;
 mod selection;
 pub(crate) mod status;
+mod writes;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

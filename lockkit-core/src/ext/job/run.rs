@@ -42,7 +42,17 @@ impl JobRun {
     /// # Cancel safety
     /// If cancelled after the first poll, the success may still be recorded.
     pub async fn record_success<L: DistributedLock + ?Sized>(&self, lock: &L) -> Result<()> {
-        let recorded = self.write_success(lock).await;
+        // Work that has released the lock itself has still succeeded. A later loss does not change that.
+        let recorded = if let Some(lost) = self.guard().loss() {
+            Err(Error::Lost(lost))
+        } else {
+            let give_up_at = self.core.scheduler().now() + self.ttl;
+            if self.write_success_with_end(lock).await {
+                self.report(Ending::Succeeded);
+                return Ok(());
+            }
+            self.write_success(lock, give_up_at).await
+        };
         let ending = if recorded.is_ok() { Ending::Succeeded } else { Ending::Failed(None) };
         self.record_end(lock, ending).await;
         recorded
@@ -59,11 +69,25 @@ impl JobRun {
         self.record_end(lock, Ending::Failed(exit_code)).await;
     }
 
-    async fn write_success<L: DistributedLock + ?Sized>(&self, lock: &L) -> Result<()> {
-        // Work that has released the lock itself has still succeeded.
-        if let Some(lost) = self.guard().loss() {
-            return Err(Error::Lost(lost));
-        }
+    /// Returns whether one request has recorded both. Otherwise each needs its own, because only the
+    /// success is worth retrying for a whole TTL.
+    async fn write_success_with_end<L: DistributedLock + ?Sized>(&self, lock: &L) -> bool {
+        let raises = [
+            (self.names.success.clone(), self.after_success.last_success),
+            (self.names.attempt.clone(), self.ended(Ending::Succeeded).encode()),
+        ];
+        Administrator::new(lock).raise_watermarks(&raises).await.is_ok()
+    }
+
+    fn ended(&self, ending: Ending) -> Attempt {
+        let duration = self.core.scheduler().now().since(self.started);
+        Attempt { progress: Progress::Ended(ending, duration), ..self.attempt }
+    }
+
+    async fn write_success<L>(&self, lock: &L, give_up_at: BootInstant) -> Result<()>
+    where
+        L: DistributedLock + ?Sized,
+    {
         let write = |admin| {
             Administrator::raise_watermark(
                 admin,
@@ -71,7 +95,8 @@ impl JobRun {
                 self.after_success.last_success,
             )
         };
-        retry(lock, self.ttl, is_transient, write).await.map_err(|error| {
+        let limit = give_up_at.since(self.core.scheduler().now());
+        retry(lock, limit, is_transient, write).await.map_err(|error| {
             error.context(&format!(
                 "the job `{}` succeeded, but may run again because recording that failed",
                 self.names.key.redacted()
@@ -82,8 +107,7 @@ impl JobRun {
     /// Whether the job is due does not depend on this write, so its failure is no error.
     async fn record_end<L: DistributedLock + ?Sized>(&self, lock: &L, ending: Ending) {
         self.report(ending);
-        let duration = self.core.scheduler().now().since(self.started);
-        let ended = Attempt { progress: Progress::Ended(ending, duration), ..self.attempt };
+        let ended = self.ended(ending);
         let write =
             |admin| Administrator::raise_watermark(admin, &self.names.attempt, ended.encode());
         // A lost lock leaves time for one request, which cannot replace a later attempt.

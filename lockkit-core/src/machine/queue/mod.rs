@@ -44,7 +44,7 @@ pub(super) use self::time_slice::Usage;
 use self::waiter::Waiter;
 use self::waiters::{Context, Waiters};
 use super::{Input, Machine, Operation, Options, Status};
-use crate::types::{BootInstant, Error};
+use crate::types::{BootInstant, Error, Mode};
 
 /// A hand-over between two tasks takes about this long, even if they do no work.
 const MIN_HOLD_TIME: Duration = Duration::from_micros(50);
@@ -427,6 +427,10 @@ impl<T: Clone> KeyQueue<T> {
 
     pub(crate) fn holders(&self) -> impl Iterator<Item = &T> {
         self.own.holders()
+    }
+
+    pub(crate) fn is_being_released(&self) -> bool {
+        self.own.is_releasing_for(Mode::Exclusive)
     }
 
     pub(crate) fn has_waiters(&self) -> bool {

@@ -150,6 +150,7 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         is_reentrant: false,
         resumes: false,
         is_campaign: false,
+        call_age: None,
         grace_period: None,
         late_effects: TTL,
     }

@@ -347,7 +347,7 @@ impl ClaimOps for ModelContender {
         })
     }
 
-    fn join_chain(&mut self) {
+    fn join_chain(&mut self, _: Token) {
         self.has_joined = true;
     }
 

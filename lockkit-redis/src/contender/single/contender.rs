@@ -319,10 +319,9 @@ impl SingleContender {
             owner: self.claim.owner.as_ref().map_or("", |owner| owner.as_str()),
             label: self.claim.label.as_deref().unwrap_or_default(),
         };
-        let args = if self.chain.begin_attempt() {
-            args.encode_in_chain(&self.keys, self.backend.chain_owner)
-        } else {
-            args.encode(&self.keys)
+        let args = match self.chain.begin_attempt() {
+            Some(owner) => args.encode_in_chain(&self.keys, owner),
+            None => args.encode(&self.keys),
         };
         let request = Request::script(&scripts::ACQUIRE, &self.keys, args);
         let sender = if stage == Stage::Wait { Sender::Background } else { Sender::Caller };
@@ -491,7 +490,7 @@ impl SingleContender {
         let end = BootInstant::now() + remaining;
         loop {
             let remaining = end.since(BootInstant::now());
-            let chain = Some(self.backend.chain_owner);
+            let chain = self.chain.owner();
             let args = scripts::linger_args(
                 &self.keys,
                 self.claim.token,
@@ -624,8 +623,8 @@ impl ClaimOps for SingleContender {
         reply::applied(&response.first()).map(drop)
     }
 
-    fn join_chain(&mut self) {
-        self.chain.is_requested = true;
+    fn join_chain(&mut self, client: Token) {
+        self.chain.request(client);
     }
 
     fn follow(&mut self) -> Option<(u64, Lease)> {

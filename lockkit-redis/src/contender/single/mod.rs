@@ -17,7 +17,7 @@ mod renewal;
 use std::sync::Arc;
 
 use lockkit_core::support::{RenewalBatcher, rounded};
-use lockkit_core::{BootInstant, Claim, Core, Key, Mode, Token};
+use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 
 use self::batch::Batchers;
 use self::clock::ServerClock;
@@ -45,8 +45,6 @@ pub(crate) struct SinglePrimaryBackend {
     notifier: Notifier,
     shard_notifiers: ShardNotifiers,
     clock: ServerClock,
-    /// The stored owner of this client's chains.
-    chain_owner: Token,
     /// For plain claims, if they are also [renewed in batches](Self::renews_in_batches).
     batchers: Option<Batchers>,
     renewals: RenewalBatcher<BatchRenewer>,
@@ -87,7 +85,6 @@ impl SinglePrimaryBackend {
             notifier,
             shard_notifiers,
             clock: ServerClock::default(),
-            chain_owner: Token::new(),
             pending_token_writes,
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod dialect;
 pub(crate) mod hex;
 pub(crate) mod long_poll;
 pub(crate) mod raw_name;
+pub(crate) mod read_many;
 pub(crate) mod schema;
 pub(crate) mod sequence;
 pub(crate) mod session;

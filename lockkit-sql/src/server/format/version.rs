@@ -3,6 +3,7 @@
 //! Their meaning is FROZEN: clients of different lockkit versions share one table.
 
 use super::dialect::{Dialect, WRITABLE};
+use super::read_many::ReadMany;
 use super::statement::Statement;
 use crate::common::table::TableName;
 
@@ -12,6 +13,8 @@ use crate::common::table::TableName;
 pub(crate) struct VersionStatements {
     /// Returns the row and the server's time.
     pub(crate) read: Statement,
+    /// Returns the columns of `read`, and then the key.
+    pub(crate) read_many: ReadMany,
     /// Grants a key that has no row. The version starts at the server's clock, so it exceeds the
     /// versions of a deleted row.
     pub(crate) insert: Statement,
@@ -75,8 +78,9 @@ impl VersionStatements {
     pub(crate) fn new(dialect: Dialect, table: &TableName) -> Self {
         let Fragments { now, quote, insert, on_conflict, guard, returning: (capture, returning) } =
             fragments(dialect);
+        let table = format!("{quote}{}{quote}", table.as_str());
+        let columns = format!("version, token, ends, since, label, {now}");
         let new = |text: &str| {
-            let table = format!("{quote}{}{quote}", table.as_str());
             let text = text.replace("{guard}", guard);
             Statement::new(
                 dialect,
@@ -86,8 +90,8 @@ impl VersionStatements {
         };
         let write = |text: &str| new(text).on_row_of_key();
         Self {
-            read: new("SELECT version, token, ends, since, label, {now} FROM {t} \
-                       WHERE name = {key}"),
+            read: new(&format!("SELECT {columns} FROM {{t}} WHERE name = {{key}}")),
+            read_many: ReadMany::new(dialect, &columns, &table),
             insert: write(&format!(
                 "{insert} INTO {{t}} (name, version, token, label, since, ends) VALUES \
                  ({{key}}, {{now}}, {{token}}, {{label}}, {{now}}, {{now}} + {{ttl}} * {{guard}})\

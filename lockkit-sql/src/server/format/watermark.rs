@@ -141,31 +141,56 @@ fn committed_only(dialect: Dialect) -> &'static str {
     if dialect == Dialect::MySql { " LOCK IN SHARE MODE" } else { "" }
 }
 
-/// Raises a watermark. In PostgreSQL, the commit waits for the disk even if the session's others do
-/// not.
+/// Raises different watermarks. In PostgreSQL, the commit waits for the disk even if the session's others
+/// do not.
 ///
 /// MySQL does not wait for a semi-synchronous replica unless a row changes, and a retry may find its
-/// own value before any replica has it. The statement therefore changes the row twice: its first
+/// own value before any replica has it. The statement therefore changes each row twice: its first
 /// tuple stores the complement of the new value, and its second one restores the value.
-pub(crate) fn raise(dialect: Dialect, table: &str, name: &Key, value: u64) -> String {
-    let name = literal(dialect, name.as_str().as_bytes());
+pub(crate) fn raise(dialect: Dialect, table: &str, raises: &[(Key, u64)]) -> String {
+    let tuples = raises.iter().map(|(name, value)| {
+        let name = literal(dialect, name.as_str().as_bytes());
+        match dialect {
+            Dialect::Postgres => format!("({name}, {value})"),
+            Dialect::MySql => format!("({name}, -1 - {value} * {WRITABLE}), ({name}, 0)"),
+        }
+    });
+    let tuples = tuples.collect::<Vec<_>>().join(", ");
     match dialect {
         Dialect::Postgres => format!(
             "SELECT set_config('synchronous_commit', 'on', true) \
              WHERE current_setting('synchronous_commit') = 'off'; \
-             INSERT INTO {table} AS w (name, value) VALUES ({name}, {value}) \
+             INSERT INTO {table} AS w (name, value) VALUES {tuples} \
              ON CONFLICT (name) DO UPDATE SET value = greatest(w.value, EXCLUDED.value)"
         ),
         Dialect::MySql => format!(
-            "INSERT INTO {table} (name, value) \
-             VALUES ({name}, -1 - {value} * {WRITABLE}), ({name}, 0) ON DUPLICATE KEY \
-             UPDATE value = -1 - IF(VALUES(value) < 0, GREATEST(value, {value}), value)"
+            "INSERT INTO {table} (name, value) VALUES {tuples} ON DUPLICATE KEY \
+             UPDATE value = -1 - IF(VALUES(value) < 0, GREATEST(value, -1 - VALUES(value)), value)"
         ),
     }
 }
 
+/// Replaces the `expected` value of a watermark, as durably as [`raise`]. If it does, it affects one row,
+/// and in PostgreSQL returns one.
+pub(crate) fn replace(
+    dialect: Dialect,
+    table: &str,
+    name: &Key,
+    expected: u64,
+    value: u64,
+) -> String {
+    let returning = if dialect == Dialect::Postgres { " RETURNING 1" } else { "" };
+    let row = durably_written_row(dialect, name);
+    format!("UPDATE {table} SET value = {value} WHERE {row} AND value = {expected}{returning}")
+}
+
 /// Deletes a watermark, as durably as [`raise`]. It affects one row if the watermark exists.
 pub(crate) fn remove(dialect: Dialect, table: &str, name: &Key) -> String {
+    format!("DELETE FROM {table} WHERE {}", durably_written_row(dialect, name))
+}
+
+/// A condition that selects the row of `name`, and makes a write to it durable.
+fn durably_written_row(dialect: Dialect, name: &Key) -> String {
     let condition = match dialect {
         Dialect::Postgres => {
             "CASE current_setting('synchronous_commit') WHEN 'off' \
@@ -174,5 +199,5 @@ pub(crate) fn remove(dialect: Dialect, table: &str, name: &Key) -> String {
         Dialect::MySql => WRITABLE,
     };
     let name = literal(dialect, name.as_str().as_bytes());
-    format!("DELETE FROM {table} WHERE {condition} AND name = {name}")
+    format!("{condition} AND name = {name}")
 }

@@ -7,6 +7,7 @@ pub(crate) mod session;
 pub(crate) mod table;
 pub(crate) mod version;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -15,11 +16,32 @@ use lockkit_core::{
 };
 
 use crate::server::client::Client;
+use crate::server::driver::connection::Row;
+use crate::server::error::malformed;
+use crate::server::format::hex::decode_hex;
+use crate::server::format::read_many::ReadMany;
 use crate::server::pool::PooledConnection;
 
 /// The deadline of an attempt's read. That of a waiter usually finds the key still busy.
 fn for_read(stage: Stage, deadline: Deadline) -> Deadline {
     if stage == Stage::Wait { deadline.with_priority(Priority::Poll) } else { deadline }
+}
+
+/// Reads the holder of each of `keys`. `decode` returns that of a row, whose `key_column` has its key.
+async fn read_holders(
+    client: &Client,
+    (query, key_column): (&ReadMany, usize),
+    keys: &[Key],
+    deadline: Deadline,
+    decode: fn(&Row) -> Result<Option<Holder>, sqlx::Error>,
+) -> Result<Vec<Option<Holder>>> {
+    let response = client.execute(&query.statement(keys), &[], deadline).await?;
+    let mut holders = HashMap::new();
+    for row in &response.result.rows {
+        let key = decode_hex(&row.ascii(key_column).map_err(malformed)?).unwrap_or_default();
+        holders.insert(key, decode(row).map_err(malformed)?);
+    }
+    Ok(keys.iter().map(|key| holders.get(key.as_str()).cloned().flatten()).collect())
 }
 
 /// A strategy bound to one table. All methods except `contend` run on the background runtime.
@@ -48,6 +70,15 @@ pub(crate) trait LockStrategy: Send + Sync + 'static {
         _key: &'a Key,
         _deadline: Deadline,
     ) -> BoxFuture<'a, Result<Option<Holder>>> {
+        Box::pin(async { Err(Error::unsupported("sql", "holder inspection")) })
+    }
+
+    /// Returns the current holder of each of `keys`, of which there is at least one.
+    fn holders<'a>(
+        &'a self,
+        _keys: &'a [Key],
+        _deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Vec<Option<Holder>>>> {
         Box::pin(async { Err(Error::unsupported("sql", "holder inspection")) })
     }
 

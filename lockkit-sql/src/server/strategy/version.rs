@@ -12,7 +12,7 @@ use lockkit_core::{
 
 use super::renewal::BatchRenewer;
 use super::row_claim::{Expected, RowClaim};
-use super::{LockStrategy, for_read};
+use super::{LockStrategy, for_read, read_holders};
 use crate::common::grant::Grant;
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
@@ -28,6 +28,9 @@ use crate::server::format::statement::{Value, bind_key};
 use crate::server::format::version::VersionStatements;
 use crate::server::long_poll::LongPoll;
 use crate::server::pool::Via;
+
+/// In a response with several rows, the key follows the columns that [`decode`] reads.
+const KEY_COLUMN: usize = 6;
 
 pub(crate) struct VersionStrategy {
     client: Arc<Client>,
@@ -68,21 +71,22 @@ fn grant_of(response: &Response, ttl: Duration) -> Grant {
 }
 
 fn decode_row(result: &QueryResult) -> Result<Option<VersionRow>> {
-    let micros = |n: i64| Duration::from_micros(u64::try_from(n).unwrap_or(0));
-    let decode = |row: &Row| {
-        let ends = row.int(2)?;
-        let since = row.int(3)?;
-        let now = row.int(5)?;
-        Ok(VersionRow {
-            version: row.int(0)?,
-            is_held: ends > now,
-            token: row.ascii(1)?.parse().ok(),
-            label: decode_hex(&row.ascii(4)?),
-            held_for: micros(now.saturating_sub(since)),
-            expires_in: micros(ends.saturating_sub(now)),
-        })
-    };
     result.rows.first().map(decode).transpose().map_err(malformed)
+}
+
+fn decode(row: &Row) -> Result<VersionRow, sqlx::Error> {
+    let micros = |n: i64| Duration::from_micros(u64::try_from(n).unwrap_or(0));
+    let ends = row.int(2)?;
+    let since = row.int(3)?;
+    let now = row.int(5)?;
+    Ok(VersionRow {
+        version: row.int(0)?,
+        is_held: ends > now,
+        token: row.ascii(1)?.parse().ok(),
+        label: decode_hex(&row.ascii(4)?),
+        held_for: micros(now.saturating_sub(since)),
+        expires_in: micros(ends.saturating_sub(now)),
+    })
 }
 
 impl LockStrategy for VersionStrategy {
@@ -106,6 +110,16 @@ impl LockStrategy for VersionStrategy {
         Box::pin(
             async move { Ok(self.read(key, deadline).await?.and_then(VersionRow::into_holder)) },
         )
+    }
+
+    fn holders<'a>(
+        &'a self,
+        keys: &'a [Key],
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Vec<Option<Holder>>>> {
+        let holder = |row: &Row| Ok(decode(row)?.into_holder());
+        let query = (&self.statements.read_many, KEY_COLUMN);
+        Box::pin(read_holders(&self.client, query, keys, deadline, holder))
     }
 
     fn force_release<'a>(

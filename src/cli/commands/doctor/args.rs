@@ -1,6 +1,7 @@
 //! The arguments of `lockkit doctor`.
 
 use clap::Args;
+use clap::builder::Resettable;
 
 use crate::cli::store::args::StoreArgs;
 
@@ -12,7 +13,11 @@ NOTE, with the severity \"ok\", because locks do not need those tables.
 
 If lockkit cannot connect or log in, the verdict is \"unknown\", followed by the cause.
 
-With --json, prints one object:
+With --all, or with --config alone, lockkit checks every lock of the configuration file, and prints a \
+line for each. The exit code is the highest of theirs.
+
+With --json, prints one object for each store or lock:
+  lock          the lock's name, if the whole file is checked
   backend       the name of the backend
   store         the URL, without credentials and tuning parameters
   severity      the worst finding: \"ok\", \"warning\" or \"error\"
@@ -23,6 +28,7 @@ With --json, prints one object:
                   \"lost_job_records\", \"unavailability\" or \"information\"
     server, remedy, acknowledged
   capabilities, verdict  as in the report of `lockkit compare`
+A lock for which no client can be created has only `lock`, `severity` and `error`.
 
 Exit codes:
     0  no problems found, or only those that --allow-acknowledged allows
@@ -35,10 +41,14 @@ Exit codes:
 
 /// Check a lock service, and report its capabilities and risky settings.
 #[derive(Debug, Args)]
-#[command(after_help = DETAILS)]
+#[command(after_help = DETAILS, mut_arg("config", |arg| arg.requires(Resettable::Reset)))]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
+
+    /// Check every lock of the configuration file.
+    #[arg(long, conflicts_with_all = ["url", "url_file", "name", "local", "service"])]
+    pub(crate) all: bool,
 
     /// Exit with 0 if the URL parameter `acknowledge` names every warning.
     ///
@@ -53,4 +63,11 @@ pub(crate) struct DoctorArgs {
     /// The lock service, as an alternative to --url or LOCKKIT_URL.
     #[arg(value_name = "URL", conflicts_with_all = ["url", "url_file", "name", "local", "migrate_from"])]
     pub(crate) service: Option<String>,
+}
+
+impl DoctorArgs {
+    pub(super) fn checks_whole_file(&self) -> bool {
+        let selects_one = self.store.selects_store() || self.service.is_some();
+        self.all || (self.store.config.is_some() && !selects_one)
+    }
 }

@@ -6,6 +6,7 @@ mod members;
 mod servers;
 mod tls;
 mod verdict;
+mod whole_file;
 
 use std::fmt;
 
@@ -22,7 +23,7 @@ use crate::cli::output::stdout::{print, print_json};
 use crate::cli::process::signals::Signals;
 use crate::cli::store::env_file::Variables;
 use crate::cli::store::selection::SelectedStore;
-use crate::cli::store::{self, location};
+use crate::cli::store::{self, LockClient, location};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -30,6 +31,16 @@ enum Severity {
     Ok,
     Warning,
     Error,
+}
+
+impl Severity {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "WARNING",
+            Self::Error => "ERROR",
+        }
+    }
 }
 
 /// A [`Finding`] in the output. Scripts match on the values, so do not rename them.
@@ -101,19 +112,54 @@ struct Diagnosis {
     findings: Vec<Entry>,
     capabilities: CapabilityReport,
     verdict: Verdict,
+    /// The exit code of the check that has failed, if any.
+    #[serde(skip)]
+    failure: Option<u8>,
+}
+
+impl Diagnosis {
+    fn exit_code(&self, allows_acknowledged: bool) -> u8 {
+        let passes = |entry: &Entry| {
+            entry.severity == Severity::Ok || (allows_acknowledged && entry.acknowledged)
+        };
+        self.failure.unwrap_or(if self.findings.iter().all(passes) { 0 } else { WARNINGS })
+    }
 }
 
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     let variables = Variables::read(args.store.env_file.as_deref())?;
+    if args.checks_whole_file() {
+        return whole_file::check(&args, &variables).await;
+    }
+
     let selection = match &args.service {
         Some(url) => SelectedStore::from_url(url, &args.store.requirements, &variables)?,
         None => SelectedStore::resolve_with(&args.store, &variables)?,
     };
-    let tested = selection.clone().for_test_keys();
-    let clients = [tested.open()?, tested.open()?];
-    let store = location::describe(selection.url());
+    let target = Target::open(selection)?;
+    let diagnosis = diagnose(target, &mut Signals::register()?).await?;
+    if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
+    Ok(Exit::silent(diagnosis.exit_code(args.allow_acknowledged)))
+}
 
-    let mut signals = Signals::register()?;
+/// A store, and the two clients that check it.
+struct Target {
+    store: String,
+    tested: SelectedStore,
+    clients: [LockClient; 2],
+}
+
+impl Target {
+    fn open(selection: SelectedStore) -> Result<Self, Exit> {
+        let tested = selection.clone().for_test_keys();
+        let clients = [tested.open()?, tested.open()?];
+        Ok(Self { store: location::describe(selection.url()), tested, clients })
+    }
+}
+
+/// Fails only if a signal interrupts the checks.
+async fn diagnose(target: Target, signals: &mut Signals) -> Result<Diagnosis, Exit> {
+    let Target { store, tested, clients } = target;
     let mut examination = Examination::default();
     let result = tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "running checks")),
@@ -136,7 +182,7 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
         Entry::new(finding, acknowledged)
     };
     let mut findings: Vec<_> = examination.findings.into_iter().map(entry).collect();
-    let code = match result {
+    let failure = match result {
         Ok(()) => None,
         Err((check, error)) => {
             let failure =
@@ -148,21 +194,8 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     let severity = findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Ok);
     let capabilities = core.capabilities();
     let backend = capabilities.name;
-    let diagnosis = Diagnosis {
-        backend,
-        store,
-        severity,
-        findings,
-        capabilities: capabilities.into(),
-        verdict,
-    };
-    if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
-
-    let passes = |entry: &Entry| {
-        entry.severity == Severity::Ok || (args.allow_acknowledged && entry.acknowledged)
-    };
-    let by_severity = if diagnosis.findings.iter().all(passes) { 0 } else { WARNINGS };
-    Ok(Exit::silent(code.unwrap_or(by_severity)))
+    let capabilities = capabilities.into();
+    Ok(Diagnosis { backend, store, severity, findings, capabilities, verdict, failure })
 }
 
 impl fmt::Display for Diagnosis {
@@ -170,9 +203,7 @@ impl fmt::Display for Diagnosis {
         for Entry { check, severity, text, name, acknowledged, finding, .. } in &self.findings {
             let severity = match severity {
                 Severity::Ok if finding.status != Status::Passed => "NOTE",
-                Severity::Ok => "ok",
-                Severity::Warning => "WARNING",
-                Severity::Error => "ERROR",
+                _ => severity.label(),
             };
             write!(f, "{severity:<8} {check:<9} {}", escaped(text))?;
             if finding.is_warning() && finding.check != Check::Other {

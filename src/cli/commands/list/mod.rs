@@ -5,9 +5,8 @@ pub(crate) mod args;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::{Cursor, Error, Key};
+use crate::{Cursor, Holder, Key, LockExt};
 use lockkit_core::support::redact;
-use tokio::task::JoinSet;
 
 use self::args::ListArgs;
 use crate::cli::output::escaped;
@@ -16,9 +15,6 @@ use crate::cli::output::stderr;
 use crate::cli::output::stdout::{print, print_json};
 use crate::cli::store::key_state::KeyState;
 use crate::cli::store::{self, LockClient, misplaced};
-
-/// The maximum number of concurrent `inspect` requests.
-const CONCURRENCY: usize = 16;
 
 pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     misplaced::warn_about_url(&args.prefix, "prefix");
@@ -30,10 +26,11 @@ pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     loop {
         let page = lock.list(&args.prefix, cursor.as_ref()).await?;
         // Some stores return the same key on more than one page.
-        let new: Vec<_> = page.keys.into_iter().filter(|key| !held.contains_key(key)).collect();
+        let mut new: Vec<_> = page.keys.into_iter().filter(|key| !held.contains_key(key)).collect();
         let remaining = limit - held.len();
         truncated |= new.len() > remaining;
-        held.extend(fetch_holders(&lock, new.into_iter().take(remaining)).await?);
+        new.truncate(remaining);
+        held.extend(fetch_holders(&lock, new).await?);
         cursor = page.next;
         if cursor.is_none() || truncated || held.len() >= limit {
             break;
@@ -54,29 +51,13 @@ pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
 }
 
 /// Inspects the keys, and omits those that were released since they were listed.
-async fn fetch_holders(
-    lock: &LockClient,
-    keys: impl Iterator<Item = Key>,
-) -> Result<Vec<(Key, KeyState)>, Exit> {
-    let mut keys = keys;
-    let mut requests = JoinSet::new();
-    let mut held = Vec::new();
-    loop {
-        for key in keys.by_ref().take(CONCURRENCY.saturating_sub(requests.len())) {
-            let lock = LockClient::clone(lock);
-            requests.spawn(async move { (KeyState::fetch(&lock, &key).await, key) });
-        }
-        match requests.join_next().await {
-            // It was released, and data that is not a claim now blocks it.
-            Some(Ok((Err(Error::Configuration(_)), _))) => {}
-            Some(Ok((state, key))) => {
-                let state = state?;
-                held.extend(state.holder().is_some().then_some((key, state)));
-            }
-            Some(Err(_)) => {}
-            None => return Ok(held),
-        }
-    }
+async fn fetch_holders(lock: &LockClient, keys: Vec<Key>) -> Result<Vec<(Key, KeyState)>, Exit> {
+    let holders = lock.administer().holders(&keys).await?;
+    let state = |(key, holder): (Key, Option<Holder>)| {
+        let state = KeyState::of(lock, &key, Some(holder?));
+        Some((key, state))
+    };
+    Ok(keys.into_iter().zip(holders).filter_map(state).collect())
 }
 
 /// Displays one line per key.

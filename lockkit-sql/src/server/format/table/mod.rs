@@ -12,6 +12,7 @@ pub(crate) mod postgres;
 use lockkit_core::{Key, Mode};
 
 use super::dialect::Dialect;
+use super::read_many::ReadMany;
 use super::statement::{Statement, WriteEvidence};
 use crate::common::table::TableName;
 
@@ -113,6 +114,19 @@ impl TableStatements {
     pub(crate) fn release(&self, mode: Mode) -> &Statement {
         if mode == Mode::Exclusive { &self.release_exclusive } else { &self.release }
     }
+}
+
+/// Returns the columns of [`TableStatements::read`] with a null state, and then the key.
+pub(crate) fn read_many(dialect: Dialect, table: &TableName) -> ReadMany {
+    let table = table.as_str();
+    let (rest, from) = match dialect {
+        Dialect::Postgres => (
+            "waited, n.now, NULL::bigint".to_owned(),
+            format!(r#""{table}" AS t, {}"#, postgres::CLOCK),
+        ),
+        Dialect::MySql => (format!("0, {}, NULL", mysql::NOW), format!("`{table}`")),
+    };
+    ReadMany::new(dialect, &format!("mode, claims, ends, closed, {rest}"), &from)
 }
 
 /// An exclusive claim in a batch. Its token and label are hex-encoded, so they need no escaping.

@@ -23,19 +23,21 @@ use lockkit_core::{
 use self::batch::ExclusiveBatch;
 use self::contender::TableContender;
 use self::recent::RecentKeys;
-use self::row::{KeyRow, RowUpdate};
-use super::LockStrategy;
+use self::row::{KEY_COLUMN, KeyRow, RowUpdate};
 use super::renewal::BatchRenewer;
+use super::{LockStrategy, read_holders};
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
+use crate::server::driver::connection::Row;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::long_poll::TABLE_STATE;
+use crate::server::format::read_many::ReadMany;
 use crate::server::format::statement::{Statement, Value, bind_key};
-use crate::server::format::table::TableStatements;
 use crate::server::format::table::mysql::delete_expired;
+use crate::server::format::table::{TableStatements, read_many};
 use crate::server::long_poll::LongPoll;
 use crate::server::notify::Notifier;
 
@@ -49,6 +51,7 @@ const WATCH_TTL: Duration = Duration::from_secs(60);
 pub(crate) struct TableStrategy {
     client: Arc<Client>,
     statements: TableStatements,
+    read_many: ReadMany,
     batcher: Arc<Batcher<ExclusiveBatch>>,
     renewals: RenewalBatcher<BatchRenewer>,
     notifier: Notifier,
@@ -64,6 +67,7 @@ impl TableStrategy {
         Self {
             batcher: core.batcher(batch),
             statements: TableStatements::new(client.dialect, table),
+            read_many: read_many(client.dialect, table),
             renewals: core.renewal_batcher(renewer),
             long_poll: LongPoll::new(Arc::clone(&client.connector), TABLE_STATE),
             client,
@@ -178,6 +182,15 @@ impl LockStrategy for TableStrategy {
         Box::pin(async move {
             Ok(self.read(key, deadline).await?.and_then(|row| row.snapshot().holder()))
         })
+    }
+
+    fn holders<'a>(
+        &'a self,
+        keys: &'a [Key],
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Vec<Option<Holder>>>> {
+        let decode = |row: &Row| Ok(KeyRow::read(row)?.snapshot().holder());
+        Box::pin(read_holders(&self.client, (&self.read_many, KEY_COLUMN), keys, deadline, decode))
     }
 
     fn force_release<'a>(

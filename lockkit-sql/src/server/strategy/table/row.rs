@@ -9,6 +9,9 @@ use crate::common::table::{INTENT, decode_mode};
 use crate::server::driver::connection::Row;
 use crate::server::format::hex::decode_hex;
 
+/// In a response with several rows, the key follows the columns that [`KeyRow`] reads.
+pub(super) const KEY_COLUMN: usize = 7;
+
 /// One claim in the `claims` column: `token ends since fence label;` (claim token, expiry, grant
 /// time, fencing token, label). The numbers are zero-padded to give them fixed offsets, and the
 /// label is hex-encoded. If the row's `ends` is 0, the key was released and all records are

@@ -15,7 +15,7 @@ use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Outcome};
 use lockkit_core::{BootInstant, Deadline};
 
 use self::postgres::PostgresBatch;
-use super::row::KeyRow;
+use super::row::{KEY_COLUMN, KeyRow};
 use crate::common::table::TableName;
 use crate::server::client::{Client, Response};
 use crate::server::driver::connection::Row;
@@ -24,9 +24,6 @@ use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::table::BatchClaim;
 use crate::server::pool::OrderGuard;
-
-/// In the response to an acquire, the key follows the columns that [`KeyRow`] reads.
-const KEY_COLUMN: usize = 7;
 
 #[derive(Debug)]
 pub(super) struct BatchMember {

@@ -1,26 +1,32 @@
 //! Acquires several locks together.
 //!
-//! It takes them one after another, because callers that acquire concurrently and back off could livelock.
+//! It waits for one key at a time, in sorted order, and only while it holds no later one. Callers that
+//! acquired concurrently and backed off could livelock. Between those steps, it [tries](trial) the
+//! following keys together.
 
+mod trial;
+
+use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use self::trial::{Member, Tried};
 use super::collect_bounded;
-use crate::api::{Acquire, Guard, Guards};
+use crate::api::{Acquire, DistributedLock, Guard, Guards};
 use crate::driver::{Losses, Reservation};
-use crate::types::{BootInstant, Error, NotAcquired, Progress, Result, Wait};
+use crate::types::{BootInstant, Error, NotAcquired, Progress, Request, Result, Wait};
 use crate::util::redact;
 
-/// Each key takes about 2 kB from the start of the call, and a round trip of its own.
+/// Each key takes up to 4 kB from the start of the call.
 pub(crate) const MAX_KEYS: usize = 10_000;
 
 /// Acquires all of several locks or none, possibly from different lock services.
 ///
-/// Takes unpolled futures from `acquire`, `shared` or `permit`. For a single service, use
-/// [`LockExt::all`](crate::LockExt::all).
+/// Takes unpolled futures from `acquire`, `shared` or `permit`, and runs them one after another. For a
+/// single service, use [`LockExt::all`](crate::LockExt::all), which acquires free keys together.
 ///
 /// ```
 /// # use lockkit_core as lockkit;
@@ -41,8 +47,7 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// A migration has the name of its old store, unless it is given one.
 ///
 /// The shortest non-zero timeout limits the total wait. Within it, a request with a zero timeout gets
-/// a single attempt. Each key takes at least one round trip, so the timeout must grow with the number
-/// of keys.
+/// a single attempt.
 ///
 /// Where locks are [connections](crate::LeaseKind::Connection), the call first waits until it can
 /// have one for each of its keys.
@@ -58,7 +63,15 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// # Cancel safety
 /// Cancel-safe. Locks that were already acquired are released in the background.
 pub fn all(acquires: impl IntoIterator<Item = Acquire>) -> AcquireAll {
-    AcquireAll(Box::pin(acquire_in_order(collect_bounded(acquires, MAX_KEYS))))
+    let members = collect_bounded(acquires.into_iter().map(Member::from), MAX_KEYS);
+    AcquireAll(Box::pin(acquire_in_order(members)))
+}
+
+/// Like [`all()`], but takes the requests, so that it can also try their keys together.
+pub(crate) fn all_requests<'a, L: DistributedLock + ?Sized>(
+    requests: impl IntoIterator<Item = (&'a L, Request)>,
+) -> AcquireAll {
+    AcquireAll(Box::pin(acquire_in_order(trial::members(collect_bounded(requests, MAX_KEYS)))))
 }
 
 /// The future returned by [`all()`]. It is `'static`.
@@ -79,18 +92,21 @@ impl fmt::Debug for AcquireAll {
     }
 }
 
-async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
-    let clock = acquires.first().and_then(Acquire::scheduler).unwrap_or_default();
+async fn acquire_in_order(mut members: Vec<Member>) -> Result<Guards> {
+    let clock = members.first().and_then(|first| first.acquire.scheduler()).unwrap_or_default();
     let started = clock.now();
-    check_and_sort(&mut acquires)?;
-    acquires.iter().try_for_each(Acquire::begin_call)?;
-    let limit = shortest_timeout(&acquires);
-    let reservation = reserve(&acquires, limit.map(|limit| started + limit)).await;
-    let mut partial = PartialGuards(Guards::default());
-    let guards = &mut partial.0;
+    check_and_sort(&mut members)?;
+    members.iter().try_for_each(Member::begin_call)?;
+    let limit = shortest_timeout(&members);
+    let deadline = limit.map_or(BootInstant::FAR_FUTURE, |limit| started + limit);
+    let reservation = reserve(&members, deadline).await;
+
+    let mut partial = PartialGuards::default();
     let mut losses = Losses::default();
-    let keys = acquires.len();
-    for (acquired, acquire) in acquires.into_iter().enumerate() {
+    let keys = members.len();
+    let mut remaining = VecDeque::from(members);
+    while let Some(Member { acquire, .. }) = remaining.pop_front() {
+        let acquired = keys - remaining.len() - 1;
         reservation.set_granted(acquired);
         let spent = clock.now().since(started);
         match limit {
@@ -109,33 +125,47 @@ async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
         }
         let guard = result?;
         losses.watch(&guard);
-        guards.push(guard);
+        partial.0.push(guard);
+
+        let mut goes_on = true;
+        while goes_on {
+            let tried = tokio::select! {
+                biased;
+                lost = &mut losses => return Err(Error::Lost(lost)),
+                tried = trial::try_next(&mut remaining, &clock, deadline) => tried,
+            };
+            let Tried { guards, has_all } = tried;
+            for guard in guards {
+                losses.watch(&guard);
+                partial.0.push(guard);
+            }
+            goes_on = has_all;
+        }
     }
-    guards.ensure_held()?;
-    Ok(std::mem::take(guards))
+    partial.0.ensure_held()?;
+    Ok(std::mem::take(&mut partial.0))
 }
 
-fn check_and_sort(acquires: &mut [Acquire]) -> Result<()> {
-    if acquires.len() > MAX_KEYS {
+fn check_and_sort(members: &mut [Member]) -> Result<()> {
+    if members.len() > MAX_KEYS {
         return Err(Error::configuration(format!(
             "`all` accepts at most {MAX_KEYS} keys; use fewer and coarser keys"
         )));
     }
-    acquires.iter_mut().try_for_each(Acquire::ensure_unstarted)?;
-    acquires.sort_by(|a, b| a.target().cmp(&b.target()));
-    match acquires.windows(2).find(|pair| pair[0].target() == pair[1].target()) {
-        Some(twice) => Err(duplicate_key_error(&twice[0])),
+    members.iter_mut().try_for_each(|member| member.acquire.ensure_unstarted())?;
+    members.sort_by(|a, b| a.acquire.target().cmp(&b.acquire.target()));
+    match members.array_windows().find(|[a, b]| a.acquire.target() == b.acquire.target()) {
+        Some([twice, _]) => Err(duplicate_key_error(&twice.acquire)),
         None => Ok(()),
     }
 }
 
 /// If this fails, so does the first acquire, which reports the error in its events too.
-async fn reserve(acquires: &[Acquire], deadline: Option<BootInstant>) -> Reservation {
-    let claims: Vec<_> = acquires.iter().filter_map(Acquire::live).collect();
-    let reservation = Reservation::new(&claims, deadline.unwrap_or(BootInstant::FAR_FUTURE)).await;
-    reservation.unwrap_or_else(|error| {
-        if let Some(first) = acquires.first() {
-            first.reject(error);
+async fn reserve(members: &[Member], deadline: BootInstant) -> Reservation {
+    let claims: Vec<_> = members.iter().filter_map(|member| member.acquire.live()).collect();
+    Reservation::new(&claims, deadline).await.unwrap_or_else(|error| {
+        if let Some(first) = members.first() {
+            first.acquire.reject(error);
         }
         Reservation::default()
     })
@@ -168,6 +198,7 @@ fn add_progress(details: &mut NotAcquired, progress: Progress, spent: Duration) 
 
 /// The locks acquired so far. If `all` fails or is cancelled, no work was done under them, so they
 /// are released without waiting for `min_hold`.
+#[derive(Default)]
 struct PartialGuards(Guards);
 
 impl Drop for PartialGuards {
@@ -177,8 +208,8 @@ impl Drop for PartialGuards {
 }
 
 /// The shortest timeout that is neither zero nor unlimited.
-fn shortest_timeout(acquires: &[Acquire]) -> Option<Duration> {
-    let timeouts = acquires.iter().filter_map(|acquire| match acquire.wait() {
+fn shortest_timeout(members: &[Member]) -> Option<Duration> {
+    let timeouts = members.iter().filter_map(|member| match member.acquire.wait() {
         Some(Wait::Within(wait)) if !wait.is_zero() => Some(wait),
         _ => None,
     });

@@ -1,12 +1,14 @@
 //! How many round trips a new process waits for. `docs/reference/performance.md` has the counts.
 
+mod counter;
+mod recipes;
+
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use conformance_tests::servers::{Etcd, MariaDb, Postgres, Redis, Zookeeper};
-use lockkit_measure::proxy::{Filter, Item, Proxy, Toward};
 
+use self::counter::Counter;
 use super::Cli;
 use crate::sandbox::wait_until;
 
@@ -17,58 +19,11 @@ const LATENCIES: [u64; 3] = [100, 300, 900];
 
 const JOBS: usize = 50;
 
-/// The longest chain of exchanges, on any connections, in which each follows a response of the last.
-#[derive(Debug, Default)]
-struct Chain {
-    /// When each response is delivered, and the length of the chain that it ends.
-    responses: Vec<(Instant, u32)>,
-    /// The length at the client's latest request or disconnection.
-    length: u32,
-}
-
-impl Chain {
-    fn on_client_action(&mut self) -> u32 {
-        let now = Instant::now();
-        let delivered = self.responses.iter().filter(|(at, _)| *at <= now);
-        self.length = delivered.map(|(_, length)| *length).max().unwrap_or(0);
-        self.length
-    }
-}
-
-#[derive(Debug)]
-struct Connection {
-    chain: Arc<Mutex<Chain>>,
-    /// The length of the chain before the latest request on this connection.
-    preceding: u32,
-    latency: Duration,
-}
-
-impl Filter for Connection {
-    fn receive(&mut self, toward: Toward, bytes: &[u8], is_last: bool) -> Vec<(Item, Duration)> {
-        let mut chain = self.chain.lock().unwrap();
-        let item = Item::Bytes(bytes.to_vec());
-        if toward == Toward::Server {
-            self.preceding = chain.on_client_action();
-            return vec![(item, Duration::ZERO)];
-        }
-        if !is_last {
-            chain.responses.push((Instant::now() + self.latency, self.preceding + 1));
-        }
-        vec![(item, self.latency)]
-    }
-}
-
 fn count(url: &str, server: SocketAddr, args: &[&str], latency: Duration) -> u32 {
-    let chain = Arc::new(Mutex::new(Chain::default()));
-    let shared = Arc::clone(&chain);
-    let connect = move || {
-        let preceding = shared.lock().unwrap().on_client_action();
-        Connection { chain: Arc::clone(&shared), preceding, latency }
-    };
-    let proxy = Proxy::start_filtered(0, vec![server], connect).unwrap();
-    Cli::new(&url.replace(&server.to_string(), &proxy.address().to_string())).expect(0, args);
-    wait_until("it has disconnected", || proxy.counters().unwrap().open == 0);
-    chain.lock().unwrap().length
+    let counter = Counter::start(url, server, latency);
+    Cli::new(&counter.url).expect(0, args);
+    wait_until("it has disconnected", || counter.is_disconnected());
+    counter.at_last_action()
 }
 
 fn job<'a>(period: &'a str, key: &'a str) -> [&'a str; 6] {
@@ -85,7 +40,7 @@ fn check(url: &str, server: SocketAddr, plain: u32) {
     assert_eq!(cli.expect(0, &["jobs", "--json", "job"]).stdout.lines().count(), JOBS);
     for (args, limit) in [
         (&["run", "key", "--", "true"][..], plain),
-        (&job("1ms", "due"), plain + 8),
+        (&job("1ms", "due"), plain + 7),
         (&job("1d", "job0"), plain + 2),
         (&["jobs", "job"], plain + 30),
     ] {
