@@ -9,6 +9,7 @@ mod list_raw;
 mod members;
 mod open_nodes;
 mod preflight;
+mod raise;
 mod servers;
 mod watermark;
 
@@ -23,6 +24,7 @@ use tokio::runtime::Handle;
 
 use self::deployment::Thoroughness;
 use self::list::PAGE_SIZE;
+pub(crate) use self::raise::LastSeen;
 use crate::error::RequestResult;
 use crate::store::{Retries, Store};
 
@@ -79,8 +81,11 @@ impl AdminOps for Store {
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
-        let path = self.namespace.watermark_path(name);
-        self.with_retries(deadline, || self.add_value(&path, value)).await
+        self.raise_watermarks(&[(name.clone(), value)], deadline).await
+    }
+
+    async fn raise_watermarks(&self, raises: &[(Key, u64)], deadline: Deadline) -> Result<()> {
+        self.with_retries(deadline, || self.add_values(raises)).await
     }
 
     async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {

@@ -1,4 +1,4 @@
-//! Reads, raises, removes and lists watermarks.
+//! Reads, removes and lists watermarks. [`raise`](super::raise) raises them.
 //!
 //! A watermark is the highest number among the names of a node's children. Adding a child can never
 //! lower it, and unlike a change to the node's data, needs only the permissions that locks need.
@@ -6,15 +6,14 @@
 //! Every read follows a quorum write, because a deposed leader still responds to `sync`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::{ClockSample, Deadline, Key, Result};
-use zookeeper_client::{Acls, Client, CreateMode, Error as ZkError};
+use lockkit_core::{Deadline, Key, Result};
+use zookeeper_client::Error as ZkError;
 
 use super::list::PAGE_SIZE;
-use crate::client::pipelined;
-use crate::error::{RequestResult, classify, classify_create, classify_delete};
+use crate::error::{RequestResult, classify, classify_delete};
 use crate::session::Session;
 use crate::store::{Store, nodes};
 
@@ -26,6 +25,9 @@ impl Store {
         let reads = self.acls.read_ancestor(&session.zk, self.namespace.parent());
         let listed = self.current_children(&session, &paths).await?;
         reads.finish().await?;
+        for (path, children) in paths.into_iter().zip(&listed) {
+            self.last_seen.record(path, values(children).collect());
+        }
         Ok(listed.iter().map(|children| values(children).max().unwrap_or(0)).collect())
     }
 
@@ -49,55 +51,6 @@ impl Store {
             listed.push(nodes::empty_if_missing(path, request.await)?);
         }
         Ok(listed)
-    }
-
-    pub(super) async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
-        let session = self.default_session().await?;
-        let children = self.create_value(&session.zk, path, value).await?;
-        self.acls.extend_watermarks(&session.zk, path).await;
-        let highest = values(&children).max();
-        for lower in values(&children).filter(|value| Some(*value) < highest) {
-            // The driver sends the request without being awaited. If it fails, the lower value has no
-            // effect, and the next raise tries again.
-            drop(session.zk.delete(&format!("{path}/{lower}"), None));
-        }
-        Ok(())
-    }
-
-    /// Returns the children of `path`, including the new one.
-    async fn create_value(
-        &self,
-        zk: &Client,
-        path: &str,
-        value: u64,
-    ) -> RequestResult<Vec<String>> {
-        let node = format!("{path}/{value}");
-        loop {
-            let acl = self.acls.below(path);
-            let options = CreateMode::Persistent.with_acls(Acls::new(&acl));
-            let reads = self.acls.read_for(zk, path);
-            let sent = SystemTime::now();
-            let create = zk.create(&node, &[], &options);
-            let (created, children) = pipelined(create, zk.list_children(path)).await;
-            reads.finish().await?;
-            match created {
-                Ok((stat, _)) => {
-                    let micros = u64::try_from(stat.ctime.saturating_mul(1000)).ok();
-                    self.core
-                        .record_store_clock(micros.and_then(|at| ClockSample::of_micros(at, sent)));
-                    // A value whose ACL stays outdated works too, because only its name is read.
-                    self.acls.correct(zk, &node, &acl).await?;
-                }
-                Err(ZkError::NodeExists) => {}
-                Err(ZkError::NoNode) => {
-                    // The server never deletes a container that has a child.
-                    self.create_container(zk, path).await?;
-                    continue;
-                }
-                Err(error) => return Err(classify_create(path, error)),
-            }
-            return nodes::empty_if_missing(path, children);
-        }
     }
 
     pub(super) async fn delete_values(
@@ -153,6 +106,6 @@ impl Store {
     }
 }
 
-fn values(children: &[String]) -> impl Iterator<Item = u64> {
+pub(super) fn values(children: &[String]) -> impl Iterator<Item = u64> {
     children.iter().filter_map(|child| child.parse().ok())
 }

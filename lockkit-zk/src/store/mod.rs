@@ -14,6 +14,7 @@ use zookeeper_client::{Acls, CreateMode, Error as ZkError};
 use self::containers::Containers;
 pub(crate) use self::retries::Retries;
 use crate::acl::NodeAcls;
+use crate::admin::LastSeen;
 use crate::config::ZkOptions;
 use crate::error::{RequestResult, access_denied, classify_create};
 use crate::format::names::Namespace;
@@ -32,6 +33,7 @@ pub(crate) struct Store {
     /// The result of the first comparison of the URL's hosts.
     pub(crate) comparison: tokio::sync::OnceCell<Comparison>,
     pub(crate) acls: Arc<NodeAcls>,
+    pub(crate) last_seen: LastSeen,
     options: ZkOptions,
 }
 
@@ -61,6 +63,7 @@ impl Store {
             containers: Default::default(),
             comparison: Default::default(),
             acls,
+            last_seen: Default::default(),
             options,
         })
     }

@@ -31,6 +31,33 @@ async fn a_watermark_needs_only_the_permissions_of_a_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raise_does_not_depend_on_what_its_client_has_last_read() {
+    let url = format!("zk://{}/changed-marks?{LONG_TIMEOUTS}", server().address());
+    let lock = open(&url);
+    let other = open(&url);
+    let set = async |value: Option<u64>| {
+        other.administer().remove_watermark(&name()).await.unwrap();
+        if let Some(value) = value {
+            other.administer().raise_watermark(&name(), value).await.unwrap();
+        }
+    };
+    let values = [None, Some(3), Some(5), Some(9)];
+    for (read, stored) in values.iter().flat_map(|read| values.map(|stored| (*read, stored))) {
+        set(read).await;
+        assert_eq!(lock.administer().watermark(&name()).await.unwrap(), read.unwrap_or(0));
+        set(stored).await;
+        lock.administer().raise_watermark(&name(), 5).await.unwrap();
+
+        let expected = stored.unwrap_or(0).max(5);
+        let found = lock.administer().watermark(&name()).await.unwrap();
+        assert_eq!(found, expected, "read {read:?}, stored {stored:?}");
+        let node = "/changed-marks/lockkit:cut%2Fover%watermark";
+        let nodes = server().nodes("/changed-marks").unwrap();
+        assert_eq!(nodes, [node.to_owned(), format!("{node}/{expected}")]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_has_several_pages_and_omits_locks_and_empty_nodes() {
     let lock = open(&format!("zk://{}/many-marks?{LONG_TIMEOUTS}", server().address()));
     assert_eq!(lock.administer().list_watermarks("").await.unwrap(), []);
