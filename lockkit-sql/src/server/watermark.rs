@@ -124,7 +124,7 @@ impl Watermarks {
             }
             let response = match access {
                 Access::Raise if expected.has_table => self.write(&text, deadline).await,
-                _ => self.send(&text, deadline).await,
+                _ => self.send_read(&text, deadline).await,
             };
             let result = match response {
                 Ok(result) => result,
@@ -159,7 +159,7 @@ impl Watermarks {
         let place = Place::default();
         let read = query(&self.table(&place));
         // The guard comes first, because a former primary may also lack the table.
-        match self.send(&format!("SELECT {WRITABLE}; {read}"), deadline).await {
+        match self.send_read(&format!("SELECT {WRITABLE}; {read}"), deadline).await {
             Err(error) if error.code == Some(Code::MissingTable) => Ok(QueryResult::default()),
             result => result.map_err(|error| self.explain(Access::Read, &place, error)),
         }
@@ -376,6 +376,15 @@ impl Watermarks {
 
     async fn send(&self, text: &str, deadline: Deadline) -> Result<QueryResult, SqlError> {
         self.client.execute_on_other_table(Request::Text(text), deadline).await
+    }
+
+    /// Like [`send`](Self::send), for a query without an effect. A job usually finds the pool idle, so this
+    /// saves it a round trip.
+    async fn send_read(&self, text: &str, deadline: Deadline) -> Result<QueryResult, SqlError> {
+        match self.client.pool.read_with_check(text, deadline.priority()).await {
+            Some(result) => Ok(result),
+            None => self.send(text, deadline).await,
+        }
     }
 
     /// Like [`send`](Self::send), but confirms the commit, and keeps [`WRITABLE`] out of a

@@ -178,7 +178,8 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         let name = self.names.attempt.clone();
         let admin = Administrator::new(self.lock);
         let write = admin.raise_watermark_from(&name, last.encode(), attempt.encode());
-        let (decision, written) = tokio::join!(self.read(held, None), write);
+        // The write goes first, because it needs the connection that the grant has just proved to work.
+        let (written, decision) = tokio::join!(biased; write, self.read(held, None));
         let decision = decision?;
 
         if self.record.attempt == Some(attempt) {

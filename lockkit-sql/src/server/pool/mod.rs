@@ -229,7 +229,7 @@ impl Shared {
                     let rank = Rank { priority, key: waiter.key };
                     drop(waiter.reply.send(Ok(Slot { pool: shared, conn: Some(conn), rank })));
                 }
-                Action::Check(conn) => spawn(shared.check(conn)),
+                Action::Check(conn) => spawn(shared.check(conn, None)),
                 Action::Close(conn) => drop(conn),
                 Action::Open => spawn(shared.open(now)),
                 Action::WakeAt(at) => spawn(async move {

@@ -210,6 +210,22 @@ impl<C, W> State<C, W> {
         failed.into_iter().map(|waiter| waiter.value).collect()
     }
 
+    /// Takes the connection for whose check a new request would have to wait, unless others are waiting.
+    pub(super) fn begin_check(
+        &mut self,
+        priority: Priority,
+        condition: impl Fn(&Idle<C>) -> Condition,
+    ) -> Option<C> {
+        let is_next = self.queue.peek().is_none() && self.free_slots(priority) > 0;
+        let needs_check = self.idle.iter().all(|idle| condition(idle) == Condition::NeedsCheck);
+        if !is_next || !needs_check || self.overdue_checks > 0 {
+            return None;
+        }
+        let idle = self.idle.pop()?;
+        self.checks += 1;
+        Some(idle.conn)
+    }
+
     pub(super) fn on_check_overdue(&mut self) {
         self.checks -= 1;
         self.overdue_checks += 1;

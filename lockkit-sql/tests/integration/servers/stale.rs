@@ -175,6 +175,27 @@ async fn an_idle_connection_to_a_slow_server_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_of_a_watermark_replaces_an_idle_connection_that_has_failed() {
+    for db in Db::start_both() {
+        let (proxy, url) = db.start_proxy();
+        let lock = client(&format!("{url}?op_timeout=4s"));
+        let read = async || lock.administer().watermark("job").await.unwrap();
+        assert_eq!(read().await, 0);
+        tokio::time::sleep(IDLE).await;
+        assert_eq!(read().await, 0, "the table is missing");
+
+        lock.administer().raise_watermark("job", 7).await.unwrap();
+        for fault in [None, Some(Stale::Reset), Some(Stale::Discard)] {
+            tokio::time::sleep(IDLE).await;
+            let before = proxy.total();
+            fault.into_iter().for_each(|fault| proxy.forget(fault));
+            assert_eq!(read().await, 7, "{fault:?}");
+            assert_eq!(proxy.total() > before, fault.is_some(), "{fault:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_that_are_only_slow_are_not_replaced() {
     const POOL: usize = 4;
     let db = Db::Postgres(Postgres::start().unwrap());

@@ -1,6 +1,7 @@
 //! How many round trips a connected client needs for several keys, and for a job.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use conformance_tests::servers::{Etcd, MariaDb, Postgres, Redis, Zookeeper};
@@ -9,8 +10,12 @@ use lockkit::{Error, JobOutcome, LockExt, Request};
 use super::LATENCIES;
 use super::counter::Counter;
 
+const ROUNDS: RangeInclusive<u32> = 3..=6;
 const KEYS: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Between two runs of a job, a client is idle for so long that it may check its connections.
+const IDLE: Duration = Duration::from_millis(1100);
 
 const NAMES: [&str; 6] = [
     "all of 100",
@@ -40,7 +45,7 @@ async fn measure(url: &str, server: SocketAddr, latency: Duration, limits: [u32;
     let rival = lockkit::connect(url).await.unwrap();
     let job = || lock.once_per("job", latency * 30, |_| async { Ok::<_, Error>(()) });
     let mut lowest = [u32::MAX; 6];
-    for _ in 0..6 {
+    for round in 1..=*ROUNDS.end() {
         let (all, guards) = count(counter, lock.all(requests(KEYS, TIMEOUT))).await;
         let (release, released) = count(counter, guards.as_ref().unwrap().release()).await;
         released.unwrap();
@@ -56,6 +61,7 @@ async fn measure(url: &str, server: SocketAddr, latency: Duration, limits: [u32;
         held.release().await.unwrap();
 
         let due = loop {
+            tokio::time::sleep(IDLE).await;
             match count(counter, job()).await {
                 (due, Ok(JobOutcome::Ran(()))) => break due,
                 (_, outcome) => assert!(matches!(outcome, Ok(JobOutcome::AlreadyDone { .. }))),
@@ -67,7 +73,7 @@ async fn measure(url: &str, server: SocketAddr, latency: Duration, limits: [u32;
         {
             *lowest = count.min(*lowest);
         }
-        if is_within(lowest, limits) {
+        if ROUNDS.contains(&round) && is_within(lowest, limits) {
             break;
         }
     }
