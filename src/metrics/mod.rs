@@ -52,8 +52,9 @@ const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 /// | `lockkit_job_next_due_timestamp_seconds{key}` (gauge) | Its oldest occurrence or period without a success, as of that call |
 /// | `lockkit_job_skipped_occurrences_total{key}` | Occurrences that will never run |
 ///
-/// Every metric has a `backend` label. That of a named lock, or of a client with a
-/// [name](lockkit_core::Core::set_name), also has the label `lock`. Install the recorder first: earlier events are not counted.
+/// Every metric has a `backend` label. The metrics of a named lock, or of a client with a
+/// [name](lockkit_core::Core::set_name), also have the label `lock`. Install the recorder first: earlier
+/// events are not counted.
 ///
 /// ```
 /// use lockkit::{LockExt, Metrics, connect};

@@ -25,8 +25,9 @@ impl Migration {
     ///
     /// # Errors
     /// [`Error::Configuration`] if both clients use the same locks, only one store has the record,
-    /// the old store has that of another migration, or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an
-    /// acquire or of [`raise_watermark`](lockkit_core::Administrator::raise_watermark).
+    /// the old store has that of another migration, or the new client has a `fence_offset` that has not been
+    /// recorded. Otherwise any error of an acquire or of
+    /// [`raise_watermark`](lockkit_core::Administrator::raise_watermark).
     ///
     /// # Cancel safety
     /// Cancel-safe.

@@ -1,8 +1,8 @@
 //! Checks a connection that has been idle before a request uses it.
 //!
 //! If the request itself went unanswered, a dropped connection would look like a slow commit, and
-//! the request might have acquired a lock. The check has no effect, so it can be abandoned. Neither has a
-//! read, which can therefore be [sent with it](Pool::read_with_check).
+//! the request might have acquired a lock. The check has no effect, so it can be abandoned. The same is true
+//! of a read, which can therefore be [sent with the check](Pool::read_with_check).
 
 use std::pin::pin;
 use std::sync::Arc;
