@@ -106,7 +106,9 @@ async fn a_claim_joins_neither_a_string_nor_the_chain_of_another_client() {
     let lock = client(&server, "");
     let is_refused = async || {
         let mut claim = contend(&lock);
-        matches!(join(&mut claim).await.unwrap(), Attempt::Busy { .. }) && claim.follow().is_none()
+        claim.join_chain(Token::new());
+        let attempt = claim.attempt(Stage::Wait, deadline()).await.unwrap();
+        matches!(attempt, Attempt::Busy { .. }) && claim.follow().is_none()
     };
     let guard = must_acquire(&lock, long_lived(KEY)).await;
     assert!(is_refused().await, "a claim has joined a string");

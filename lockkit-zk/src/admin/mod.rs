@@ -24,7 +24,6 @@ use tokio::runtime::Handle;
 
 use self::deployment::Thoroughness;
 use self::list::PAGE_SIZE;
-pub(crate) use self::raise::LastSeen;
 use crate::error::RequestResult;
 use crate::store::{Retries, Store};
 

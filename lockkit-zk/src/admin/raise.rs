@@ -1,58 +1,21 @@
 //! Raises [watermarks](super::watermark), several in one transaction.
 //!
 //! The driver leaves Nagle's algorithm on, so pipelined requests often take two round trips. A job reads its
-//! watermarks before it raises them, and what it has [seen](LastSeen) lets a single request do everything.
+//! watermarks before it raises them, and what it has [seen](Store::last_seen) lets a single request do everything.
 //! If that fails, the values are created and listed, and the lower ones deleted afterwards.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use futures_util::future::{join_all, try_join_all};
-use lockkit_core::support::Mutex;
-use lockkit_core::{BootInstant, ClockSample, Key};
+use lockkit_core::{ClockSample, Key};
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, MultiWriteError};
 
 use super::watermark::values;
 use crate::error::{RequestResult, classify_create};
 use crate::store::{Store, nodes};
 
-/// How many watermarks a client remembers.
-const MAX_REMEMBERED: usize = 1024;
-
-/// How often a transaction is followed by a read of the server's clock.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
-
 const ANY_VERSION: i32 = -1;
-
-/// What a client has last seen in the store. It is only a hint.
-#[derive(Debug, Default)]
-pub(crate) struct LastSeen {
-    /// The values in each container. One without values is presumed to be missing.
-    values: Mutex<HashMap<String, Vec<u64>>>,
-    clock_read_at: Mutex<Option<BootInstant>>,
-}
-
-impl LastSeen {
-    pub(super) fn record(&self, path: String, values: Vec<u64>) {
-        let mut seen = self.values.lock();
-        if seen.len() >= MAX_REMEMBERED {
-            seen.clear();
-        }
-        seen.insert(path, values);
-    }
-
-    /// Returns the values for each of `raises`, if all are known, and forgets them.
-    fn take(&self, raises: &[Raise]) -> Option<Vec<Vec<u64>>> {
-        let mut seen = self.values.lock();
-        raises.iter().map(|raise| seen.remove(&raise.path)).collect()
-    }
-
-    fn is_clock_due(&self) -> bool {
-        let read_at = *self.clock_read_at.lock();
-        read_at.is_none_or(|at| BootInstant::now().since(at) >= CLOCK_INTERVAL)
-    }
-}
 
 /// A value for the watermark whose container is `path`.
 struct Raise {
@@ -82,7 +45,7 @@ impl Store {
             value: *value,
         };
         let mut pending: Vec<_> = raises.iter().map(to_raise).collect();
-        if let Some(seen) = self.last_seen.take(&pending)
+        if let Some(seen) = self.last_seen.take(pending.iter().map(|raise| raise.path.as_str()))
             && self.replace_values(zk, &pending, &seen).await?
         {
             return Ok(());
@@ -220,7 +183,7 @@ impl Store {
         {
             let micros = u64::try_from(stat.ctime.saturating_mul(1000)).ok();
             self.core.record_store_clock(micros.and_then(|at| ClockSample::of_micros(at, sent)));
-            *self.last_seen.clock_read_at.lock() = Some(BootInstant::now());
+            self.last_seen.record_clock();
         }
         for (node, acl) in created {
             // A value whose ACL stays outdated works too, because only its name is read.

@@ -1,6 +1,7 @@
 //! A client's shared state, and the node operations that `contender` and `admin` both use.
 
 mod containers;
+mod last_seen;
 pub(crate) mod nodes;
 mod retries;
 
@@ -12,9 +13,9 @@ use lockkit_core::{Core, Key, Names, Prefix, Result};
 use zookeeper_client::{Acls, CreateMode, Error as ZkError};
 
 use self::containers::Containers;
+use self::last_seen::LastSeen;
 pub(crate) use self::retries::Retries;
 use crate::acl::NodeAcls;
-use crate::admin::LastSeen;
 use crate::config::ZkOptions;
 use crate::error::{RequestResult, access_denied, classify_create};
 use crate::format::names::Namespace;
