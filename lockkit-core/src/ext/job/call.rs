@@ -297,10 +297,10 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
         let attempt = match early {
             Some(EarlyAttempt { attempt, is_sufficient: true }) => attempt,
             _ => {
-                // An early attempt may be stored although its request has failed.
-                let known = self.record.attempt.into_iter().chain(early.map(|early| early.attempt));
-                let last = known.max_by_key(|attempt| attempt.start);
-                let attempt = Attempt::after(last, decision.now.max(slot.at), guard.token());
+                // An early attempt may be stored although its request has failed, so this one is not lower.
+                let early_start = early.map_or(0, |early| early.attempt.start);
+                let start = decision.now.max(slot.at).max(early_start);
+                let attempt = Attempt::after(self.record.attempt, start, guard.token());
                 let writes = self.plan().start(slot, attempt, self.new_selection());
                 self.write(Retry::WhileHeld(&guard), &writes).await?;
                 attempt
