@@ -35,7 +35,7 @@ impl LiveClaim {
                     return Poll::Ready(Ok(Collected::Held(self.finish_reentry(handle, None))));
                 }
                 Ok(None) => self.update(|state, now| {
-                    state.span = self.client.events.caller_span();
+                    state.span = self.client.events.caller_span().map(Box::new);
                     self.start_in_queue(state, now);
                     self.start_inline(state, now)
                 }),
@@ -133,7 +133,7 @@ impl LiveClaim {
         }
         let handle = match state.machine.collect(now).transpose()? {
             Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
-            Some(Acquired::Reentered) => state.reentry.take(),
+            Some(Acquired::Reentered) => state.reentry.take().map(|handle| *handle),
             None => None,
         };
         state.caller = handle.is_none().then(|| waker.clone());

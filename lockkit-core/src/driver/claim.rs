@@ -1,4 +1,7 @@
 //! The data of one claim that its caller, the background runtime and the watchdog share.
+//!
+//! An atomic caches the deadline, so `is_held()` normally needs no mutex. Once the cached deadline has
+//! passed, it consults the state machine.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,6 +48,7 @@ pub(crate) struct LiveClaim {
     pub(super) timer: TimerSlot,
 }
 
+/// Large fields that only a waiting claim uses are boxed, because a client can hold many locks.
 pub(super) struct State {
     pub(super) machine: Machine,
     /// When the background task takes over the request in flight. Set only while the caller's task
@@ -53,7 +57,7 @@ pub(super) struct State {
     /// Stores the request that the caller's task is polling, between two polls.
     pub(super) parked: Option<PendingRequest>,
     /// The place of the request that is due, while it waits for admission.
-    pub(super) queued: Option<Slot>,
+    pub(super) queued: Option<Box<Slot>>,
     pub(super) task_running: bool,
     /// Whether anything has ever waited for a change, which is rare for a short hold.
     pub(super) is_watched: bool,
@@ -67,15 +71,15 @@ pub(super) struct State {
     pub(super) caller_runtime: Option<Id>,
     pub(super) moves: Vec<Move>,
     /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
-    pub(super) span: Option<CallerSpan>,
+    pub(super) span: Option<Box<CallerSpan>>,
     /// The notification receiver from the last busy response, until the background task takes it.
-    pub(super) notifications: Option<Wake>,
+    pub(super) notifications: Option<Box<Wake>>,
     pub(super) queue_entry: Option<QueueEntry>,
     /// The claims whose turn has changed. They are woken once the mutex is unlocked.
     pub(super) woken: Vec<Weak<LiveClaim>>,
     /// On re-entry, a handle to the claim that the owner already holds. The next poll of the
     /// acquire future returns it.
-    pub(super) reentry: Option<ClaimHandle>,
+    pub(super) reentry: Option<Box<ClaimHandle>>,
     /// The session of the latest lease. Once the claim is held, it registers with the session and
     /// `membership` replaces this field.
     pub(super) session: Option<SharedLease>,

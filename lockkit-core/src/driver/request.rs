@@ -12,7 +12,7 @@ use crate::backend::{Attempt, Contender, Deadline, Lease, Renewal, Resumption};
 use crate::machine::admission::Decision;
 use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
-use crate::types::{BootInstant, Error, LossReason, Lost, Released, Result, Stage, Ticket, Token};
+use crate::types::{BootInstant, Error, Lost, Released, Result, Stage, Ticket, Token};
 
 /// An operation whose result the machine is waiting for.
 pub(super) struct PendingRequest {
@@ -82,13 +82,13 @@ impl LiveClaim {
     fn admit(&self, state: &mut State, now: BootInstant) -> Option<Slot> {
         state.leave_outdated_slot(now);
         let demand = state.machine.demand(now)?;
-        let slot = state.queued.take().unwrap_or_else(|| self.client.offer(now, demand));
+        let slot = state.queued.take().map_or_else(|| self.client.offer(now, demand), |slot| *slot);
         match slot.decision() {
             Some(Decision::Send) => return Some(slot),
             Some(Decision::Discard) => state.machine.handle(now, Input::NotSent),
             None => {
                 state.machine.handle(now, Input::Queued);
-                state.queued = Some(slot);
+                state.queued = Some(Box::new(slot));
             }
         }
         None
@@ -207,7 +207,7 @@ fn as_attempt(resumption: Resumption, ticket: &Ticket) -> Result<Attempt> {
         Resumption::Resumed { fence, lease } => Ok(Attempt::Granted { fence, lease }),
         // An error, unlike a busy key, is followed by a release. That undoes a takeover that
         // succeeded on only some of several servers.
-        Resumption::Gone => Err(Error::Lost(Lost::new(ticket.key.clone(), LossReason::Gone))),
+        Resumption::Gone => Err(Error::Lost(Lost::stale_ticket(ticket.key.clone()))),
     }
 }
 
@@ -234,7 +234,7 @@ impl State {
                     notifies: wake.is_reliable(),
                     predecessor: wake.predecessor(),
                 };
-                self.notifications = Some(wake);
+                self.notifications = Some(Box::new(wake));
                 Input::Attempted(Ok(AttemptOutcome::Busy(busy)))
             }
             Response::Followed(fence, lease, tokens) => {

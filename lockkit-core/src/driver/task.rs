@@ -77,7 +77,7 @@ impl LiveClaim {
         self.sync_queue(state, now);
 
         let handed_off = state.parked.take_if(|_| state.handoff_at.is_none());
-        let new_receiver = state.notifications.take();
+        let new_receiver = state.notifications.take().map(|wake| *wake);
         if let Some(request) = handed_off.or_else(|| self.take_request(state, now)) {
             Step::Send { request, new_receiver }
         } else if state.task_listens() {
@@ -98,7 +98,7 @@ impl LiveClaim {
             Ok(Some(handle)) => self.update(|state, now| {
                 let until = handle.live.deadline().unwrap_or(now);
                 state.machine.handle(now, Input::OwnerHolds { until });
-                state.reentry = Some(handle);
+                state.reentry = Some(Box::new(handle));
             }),
             Ok(None) => {}
             Err(error) => self.handle(Input::Reject(error)),

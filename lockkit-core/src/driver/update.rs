@@ -156,7 +156,7 @@ impl LiveClaim {
         effects.retain(|effect| {
             match effect {
                 Effect::Emit(Waiting) => {
-                    CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
+                    CallerSpan::attribute(state.span.as_deref().cloned(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event.clone()),
                 _ => return true,

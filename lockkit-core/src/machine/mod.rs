@@ -16,6 +16,10 @@
 //! A timeout, cancellation, error or loss also leads to `Releasing`, unless the store cannot have the
 //! claim. A grant that has overtaken an older waiter of the client leads back to `Waiting`. [`Status`]
 //! describes each state.
+//!
+//! The machine, and not the backend, repeats a failed `try_acquire`, because the first attempt may still
+//! take effect and must then be cleaned up. Both attempts share one `op_timeout`, so the retry does not
+//! delay an error.
 
 mod acquire;
 pub(crate) mod admission;
@@ -258,6 +262,8 @@ impl Machine {
     }
 
     fn emit(&mut self, event: EventKind) {
+        // The vector lasts as long as the hold, and `push` alone would make room for four effects.
+        self.effects.reserve_exact(1);
         self.effects.push(Effect::Emit(event));
     }
 }

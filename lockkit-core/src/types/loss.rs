@@ -17,17 +17,28 @@ pub struct Lost {
     pub key: Key,
     /// The cause of the loss.
     pub reason: LossReason,
+    /// Whether `resume` has failed, so that the caller never held the lock.
+    is_stale_ticket: bool,
 }
 
 impl Lost {
     pub(crate) fn new(key: Key, reason: LossReason) -> Self {
-        Self { key, reason }
+        Self { key, reason, is_stale_ticket: false }
+    }
+
+    pub(crate) fn stale_ticket(key: Key) -> Self {
+        Self { key, reason: LossReason::Gone, is_stale_ticket: true }
     }
 }
 
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` was lost: {}", self.key.redacted(), self.reason)
+        let key = self.key.redacted();
+        if self.is_stale_ticket {
+            let cause = "its ticket has expired or was already used, or the lock was removed";
+            return write!(f, "`{key}` was lost: the store no longer has it ({cause})");
+        }
+        write!(f, "`{key}` was lost: {}", self.reason)
     }
 }
 
@@ -99,7 +110,7 @@ impl fmt::Display for LossReason {
                 write!(f, "the lease expired; the last renewal failed with: {e}")
             }
             Self::Gone => f.write_str(
-                "the store no longer has it (deleted or released by force, or the ticket is stale)",
+                "the store no longer has it (it was released by force or deleted, or the store lost data)",
             ),
             Self::SessionEnded { detail } => write!(f, "its session ended: {detail}"),
             Self::MaxHold => f.write_str("the `max_hold` limit was reached"),
