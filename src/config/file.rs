@@ -92,5 +92,8 @@ pub(super) fn parse_capability(name: &str) -> Result<Capability, String> {
                 .to_owned(),
         );
     }
-    name.parse().map_err(|error: Error| error.to_string())
+    name.parse().map_err(|error| match error {
+        Error::Configuration(failure) => failure.message().to_owned(),
+        error => error.to_string(),
+    })
 }

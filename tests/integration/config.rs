@@ -108,6 +108,7 @@ fn errors_name_the_location_and_the_expected_form() {
     for (text, pairs, expected) in cases {
         let error = config_error(text, pairs);
         assert!(expected.iter().all(|part| error.contains(part)), "{text}: {error}");
+        assert!(error.matches("configuration:").count() <= 1, "{text}: {error}");
     }
     let colliding_names = "[lock.a-b]\nurl = \"memory:\"\n[lock.a_b]\nurl = \"memory:\"";
     assert!(config_error(colliding_names, &[]).contains("LOCKKIT_LOCK_A_B_URL"));

@@ -1,23 +1,18 @@
 //! A cron expression in a time zone.
 
-use std::num::IntErrorKind;
 use std::time::Duration;
 
 use croner::Cron;
-use croner::parser::{CronParser, FixedTimeRule};
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
+use super::cron::{check_steps, parse};
 use crate::types::{Error, Result};
 use crate::util::{fnv1a, redact};
 
 /// In bytes. Error messages quote the expression and the zone.
 const MAX_LENGTH: usize = 512;
-
-/// The unit and the number of values of each field of an expression.
-const FIELD_SIZES: [(&str, u8); 5] =
-    [("minutes", 60), ("hours", 24), ("days", 31), ("months", 12), ("days of the week", 7)];
 
 /// The times at which a job is due, for [`on_schedule`](crate::LockExt::on_schedule).
 ///
@@ -48,7 +43,7 @@ impl Schedule {
             )));
         }
         check_steps(expression).map_err(|cause| invalid(expression, &cause))?;
-        Self::with_any_steps(expression, zone)
+        Self::with_any_steps(expression, zone.trim())
     }
 
     fn with_any_steps(expression: &str, zone: &str) -> Result<Self> {
@@ -160,72 +155,9 @@ fn invalid(expression: &str, cause: &str) -> Error {
     Error::configuration(format!("invalid schedule `{expression}`: {cause}"))
 }
 
-/// A step starts over with its field, so cron would run `*/90` every 60 minutes.
-fn check_steps(expression: &str) -> Result<(), String> {
-    let fields: Vec<&str> = expression.split_whitespace().collect();
-    // The position of a field means nothing then, and the parser reports the count.
-    if fields.len() != FIELD_SIZES.len() {
-        return Ok(());
-    }
-
-    for (field, (unit, size)) in fields.into_iter().zip(FIELD_SIZES) {
-        for part in field.split(',') {
-            let Some((_, step)) = part.split_once('/') else { continue };
-            let is_too_large = match step.parse::<u8>() {
-                Ok(step) => step > size,
-                Err(error) => *error.kind() == IntErrorKind::PosOverflow,
-            };
-            if is_too_large {
-                return Err(format!(
-                    "the step in `{part}` exceeds the {size} {unit} of its field, so the job would run \
-                     more often than that; use a period instead (`once_per` or `--once-per`)"
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
 fn is_fixed(fields: &[String]) -> bool {
     // `@hourly` stands for `0 * * * *`.
     !fields.iter().take(2).any(|field| field.contains('*') || field == "@HOURLY")
-}
-
-fn parse(fields: &[String]) -> Result<Cron, String> {
-    let parser = match fields {
-        [name] if name.starts_with('@') => CronParser::builder(),
-        [_, _, day, _, weekday] => {
-            if day.contains(['L', 'W', '?']) || weekday.contains(['L', '#', '?', '+']) {
-                return Err("`L`, `W`, `#`, `?` and `+` are not part of Vixie cron".to_owned());
-            }
-            // By default, croner treats a day such as `*/2` as an alternative to the day of the week.
-            CronParser::builder()
-                .fixed_time_rule(FixedTimeRule::NoWildcard)
-                .dom_and_dow(day.starts_with('*') || weekday.starts_with('*'))
-        }
-        _ => {
-            return Err(format!(
-                "expected 5 fields (minute, hour, day, month, day of the week), but found {}",
-                fields.len()
-            ));
-        }
-    };
-    parser
-        .build()
-        .parse(&fields.join(" "))
-        .map_err(|error| explain_step(fields).unwrap_or_else(|| error.to_string()))
-}
-
-/// Explains a step that follows a single value. croner suggests `*`, which starts at another value.
-fn explain_step(fields: &[String]) -> Option<String> {
-    const LAST_VALUES: [u8; 5] = [59, 23, 31, 12, 6];
-    fields.iter().zip(LAST_VALUES).find_map(|(field, last)| {
-        let mut steps = field.split(',').filter_map(|part| part.split_once('/'));
-        let (first, step) = steps.find(|(first, _)| {
-            !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_alphanumeric())
-        })?;
-        Some(format!("a step needs a range; write `{first}-{last}/{step}` for `{first}/{step}`"))
-    })
 }
 
 fn find_zone(name: &str) -> Result<TimeZone> {
@@ -344,8 +276,16 @@ mod tests {
     fn errors_name_the_cause() {
         for (expression, zone, cause) in [
             ("0 2 * *", "UTC", "found 4"),
-            ("0 0 2 * * *", "UTC", "found 6"),
-            ("0 24 * * *", "UTC", "`0 24 * * *`"),
+            ("0 0 2 * * *", "UTC", "found 6; remove any seconds"),
+            ("CRON_TZ=UTC 0 2 * * *", "UTC", "`--tz`"),
+            ("TZ=UTC @daily", "UTC", "`--tz`"),
+            ("0 24 * * *", "UTC", "`24` is not a valid hour; expected 0 to 23"),
+            ("0 0 1,32 * *", "UTC", "`32` is not a valid day; expected 1 to 31"),
+            ("0 0 * * Sunday", "UTC", "not a valid day of the week; expected 0 to 6, 7 or SUN"),
+            ("0 22-2 * * *", "UTC", "write `22-23,0-2`"),
+            ("0 22-2/2 * * *", "UTC", "list the values of `22-2/2`"),
+            ("*/0 * * * *", "UTC", "the step in `*/0` must be a positive number"),
+            ("0 0 1,,2 * *", "UTC", "the list of days has an empty item"),
             ("0 1/3 * * *", "UTC", "write `1-23/3`"),
             ("0,5/20 */2 * * *", "UTC", "write `5-59/20`"),
             ("0 0 L * *", "UTC", "not part of Vixie cron"),
@@ -367,5 +307,7 @@ mod tests {
             Schedule::new(" 0  2 * * mon", "europe/berlin").unwrap().hash(),
             0x66a7_9d37_a709_49f4
         );
+        let hash = |zone| Schedule::new("@daily", zone).unwrap().hash();
+        assert_eq!(hash(" Europe/Berlin\r\n"), hash("Europe/Berlin"));
     }
 }
