@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compares lock services, on every machine and in CI: copy this file.
+# Compares stores, on every machine and in CI: copy this file.
 #
 #   compare.sh --faults redis=redis://localhost postgres=postgres://user:password@localhost/db
 #
@@ -8,7 +8,7 @@
 #
 # OUT       the folder for report.json, report.md and report.html (default: lock-report)
 # BASELINE  the report.json of an earlier run; if it is there, the run fails when locks have become
-#           slower than MAX_REGRESSION (default: 50%) allows, or when one of its services is missing
+#           slower than MAX_REGRESSION (default: 50%) allows, or when one of its stores is missing
 # LOCKKIT   the program (default: `lockkit`)
 set -euo pipefail
 

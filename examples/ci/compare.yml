@@ -1,6 +1,6 @@
-# Benchmarks lock services and tests them under faults on each pull request. Copy this file to
+# Benchmarks stores and tests them under faults on each pull request. Copy this file to
 # `.github/workflows/` and `compare.sh` to `scripts/`, or call it from another workflow.
-name: Lock services
+name: Stores
 
 on:
   pull_request:
@@ -90,7 +90,7 @@ jobs:
           CANDIDATES: >-
             ${{ inputs.candidates || 'sqlite=sqlite:locks.db redis=redis://localhost
             postgres=postgres://postgres:locks@localhost/postgres' }}
-        # `--faults` takes about a minute per service, and fails the job if a service violates its
+        # `--faults` takes about a minute per store, and fails the job if a store violates its
         # guarantees or is less safe than in the baseline.
         # $CANDIDATES is unquoted, so that each URL becomes a separate argument.
         run: '"$COMPARE" --faults $CANDIDATES'

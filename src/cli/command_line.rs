@@ -19,9 +19,21 @@ use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::{stderr, warnings};
 use crate::cli::process::exec_shim;
 
+const DETAILS: &str = "\
+Example, which lets one machine at a time run a backup:
+  lockkit run --url redis://localhost backup:lock:db -- ./backup.sh
+
+Processes share locks only if they select the same store, with one of:
+  --url URL, --url-file FILE     a URL, such as postgres://app@db/shop
+  LOCKKIT_URL, LOCKKIT_URL_FILE  the same, from the environment
+  --lock NAME                    a named lock in lockkit.toml
+  --local                        a SQLite file for one user on this machine
+
+`lockkit help COMMAND` describes a command's options, output and exit codes.";
+
 /// Distributed locks on the command line.
 #[derive(Debug, Parser)]
-#[command(name = "lockkit", version)]
+#[command(name = "lockkit", version, after_help = DETAILS)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

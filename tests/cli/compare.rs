@@ -48,9 +48,13 @@ fn everything_is_measured_and_reported() {
     let markdown = sandbox.read("r.md");
     let html = sandbox.read("r.html");
     for text in [&output.stdout, &markdown, &html] {
+        for part in ["Verdict", "no faults were injected", "Speed", "sqlite?strategy=version"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        assert!(!text.contains("locks.db"), "the report reveals a store's location: {text}");
+    }
+    for text in [&markdown, &html] {
         for part in [
-            "Summary",
-            "no faults were injected",
             "What was measured",
             "When two holders are possible",
             "Contended",
@@ -58,12 +62,11 @@ fn everything_is_measured_and_reported() {
             "Hot key: 3 clients, 5 ms hold",
             "longest wait",
             "timeouts",
-            "sqlite?strategy=version",
             "Capabilities",
         ] {
             assert!(text.contains(part), "{part}: {text}");
+            assert!(!output.stdout.contains(part), "{part} is no part of the summary: {output:?}");
         }
-        assert!(!text.contains("locks.db"), "the report reveals a store's location: {text}");
     }
     for external_reference in ["http", "src=", "@import", "url("] {
         assert!(!html.contains(external_reference), "{external_reference}");
@@ -94,8 +97,7 @@ fn the_flash_sale_workload_runs_if_selected() {
     let args: Vec<_> = line.split(' ').collect();
     let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
     assert_eq!(output.code, Some(0), "{}", output.stderr);
-    let title = "Flash sale: 400 requests/s from 3 clients, 5 ms hold, 1.0 s timeout";
-    assert!(output.stdout.contains(title), "{}", output.stdout);
+    assert!(output.stdout.contains("FLASH SALE"), "{}", output.stdout);
 
     let workloads = &report(&sandbox, "r.json")["services"][0]["workloads"];
     assert!(workloads["contended"].is_null(), "{workloads}");
@@ -134,7 +136,7 @@ fn only_a_regression_fails_the_baseline_check() {
     };
     let output = against("now.json");
     assert_eq!(output.code, Some(0), "{}{}", output.stdout, output.stderr);
-    assert!(output.stdout.contains("Against the baseline"), "{}", output.stdout);
+    assert!(output.stdout.contains("Compared with the baseline"), "{}", output.stdout);
     assert!(!output.stderr.contains("has no"), "{}", output.stderr);
     let output =
         compare(&sandbox, &[&args[..], &["new=sqlite:new.db", "--baseline", "now.json"]].concat());
@@ -164,7 +166,7 @@ fn invalid_input_exits_with_64() {
         (&["--max-regression", "much"], "25%"),
         (&["--max-regression", "0.25"], "25%"),
         (&["memory:"], "`memory:` is not shared"),
-        (&["same=sqlite:a.db", "same=sqlite:b.db"], "two lock services have the name `same`"),
+        (&["same=sqlite:a.db", "same=sqlite:b.db"], "two stores have the name `same`"),
     ] {
         let output = compare(&sandbox, &[flags, &["sqlite:locks.db"]].concat());
         assert_eq!(
@@ -233,8 +235,9 @@ fn the_ci_script_writes_and_uses_a_baseline() {
     std::fs::rename(sandbox.path("lock-report/report.json"), sandbox.path("baseline")).unwrap();
     let output = run("baseline");
     assert_eq!(output.code, Some(0), "{}", output.stderr);
-    assert!(output.stdout.contains("Against the baseline"), "{}", output.stdout);
-    assert_eq!(sandbox.read("summary").matches("### Lock services compared").count(), 2);
+    assert!(output.stdout.contains("Compared with the baseline"), "{}", output.stdout);
+    assert!(sandbox.read("lock-report/report.md").contains("Against the baseline"));
+    assert_eq!(sandbox.read("summary").matches("### Stores compared").count(), 2);
 }
 
 #[test]
@@ -304,7 +307,7 @@ fn flags_select_services_beside_positional_urls() {
         ("--config c.toml --lock nosuch", "nosuch"),
         ("--config c.toml --lock queue", "fair"),
         ("--config c.toml --lock jobs --require fair", "fair"),
-        ("--url a=sqlite:a.db --url a=sqlite:b.db", "two lock services"),
+        ("--url a=sqlite:a.db --url a=sqlite:b.db", "two stores"),
     ] {
         let output = call(args);
         assert!(output.code == Some(64) && output.stderr.contains(cause), "{args}: {output:?}");

@@ -65,9 +65,6 @@ fn each_command_has_a_manual_page() {
         assert!(sandbox.exists(&format!("new/man1/{name}.1")), "{name}");
     }
     assert!(!sandbox.exists("new/man1/lockkit-help.1"));
-    let compare = sandbox.read("new/man1/lockkit-compare.1");
-    assert!(
-        compare.contains(".fi\n\\&A regression counts"),
-        "a paragraph is not wrapped: {compare}"
-    );
+    let doctor = sandbox.read("new/man1/lockkit-doctor.1");
+    assert!(doctor.contains(".fi\n\\&lockkit connects"), "a paragraph is not wrapped: {doctor}");
 }

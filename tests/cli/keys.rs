@@ -33,7 +33,7 @@ fn inspect_prints_text_and_json() {
     let output = lockkit(&sandbox, "inspect", &["key"]);
     assert_eq!(
         (output.code, output.stdout.as_str()),
-        (Some(1), format!("`key` is free\n  store     {}\n", sandbox.url()).as_str()),
+        (Some(1), format!("`key` is free\n  store  {}\n", sandbox.url()).as_str()),
         "{}",
         output.stderr
     );
@@ -45,7 +45,7 @@ fn inspect_prints_text_and_json() {
     let output = lockkit(&sandbox, "inspect", &["key"]);
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     let pid = format!("process {} ", job.pid().as_raw_nonzero());
-    for part in ["`key` is held\n", &pid, "exclusive", &format!("fence     {fence}\n")] {
+    for part in ["`key` is held\n", &pid, "exclusive", &format!("fencing token  {fence}\n")] {
         assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
     }
 
@@ -94,7 +94,7 @@ fn release_requires_a_matching_fencing_token() {
     let output = lockkit(&sandbox, "release", &["--fence", &(fence + 1).to_string(), "key"]);
     assert_eq!(output.code, Some(1));
     assert!(
-        output.stderr.contains(&format!("(fence {fence})")),
+        output.stderr.contains(&format!("(fencing token {fence})")),
         "the holder is missing: {}",
         output.stderr
     );
@@ -201,9 +201,11 @@ fn keys_are_listed_with_their_holders() {
     let output = lockkit(&sandbox, "list", &["web:"]);
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     let lines: Vec<_> = output.stdout.lines().collect();
-    assert_eq!(lines.len(), 2, "{}", output.stdout);
-    assert!(lines[0].starts_with("web:a    held by `lockkit run, process "), "{}", output.stdout);
-    assert!(lines[1].starts_with("web:b\\n  held by "), "{}", output.stdout);
+    assert_eq!(lines.len(), 3, "{}", output.stdout);
+    assert!(lines[0].starts_with("KEY      MODE       AGE "), "{}", output.stdout);
+    assert!(lines[1].starts_with("web:a    exclusive  "), "{}", output.stdout);
+    assert!(lines[1].contains("  lockkit run, process "), "{}", output.stdout);
+    assert!(lines[2].starts_with("web:b\\n  exclusive  "), "{}", output.stdout);
 
     let printed = lockkit(&sandbox, "list", &["--json"]).stdout;
     let keys: Vec<_> = printed.lines().map(|line| json(line)["key"].clone()).collect();
@@ -211,7 +213,7 @@ fn keys_are_listed_with_their_holders() {
     assert!(json(printed.lines().next().unwrap())["holder"]["fence"].is_u64(), "{printed}");
 
     let output = lockkit(&sandbox, "list", &["--limit", "2"]);
-    assert_eq!((output.code, output.stdout.lines().count()), (Some(0), 2));
+    assert_eq!((output.code, output.stdout.lines().skip(1).count()), (Some(0), 2));
     assert!(output.stderr.contains("more than 2 keys"), "{}", output.stderr);
     drop(jobs);
 }

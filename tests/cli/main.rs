@@ -18,6 +18,7 @@ mod hold_limits;
 mod input;
 mod jobs;
 mod keys;
+mod layout;
 mod loss;
 mod migrate;
 mod misplaced;

@@ -33,7 +33,7 @@ fn each_step_prints_the_next_configuration() {
     let last_line = |text: String| text.lines().last().unwrap().trim().to_owned();
 
     let check = migrate(&[]);
-    assert!(check.contains("capabilities lost    shared, permits"), "{check}");
+    assert!(check.contains("capabilities lost  shared, permits"), "{check}");
     assert_eq!(last_line(check), format!("migrate_from = \"{old}\""));
     let expected = json!({
         "old": "sqlite", "new": "sqlite", "lost": ["shared", "permits"], "gained": [],

@@ -191,7 +191,7 @@ fn inspect_shows_the_last_success_until_it_is_forgotten() {
     let time = report["last_success"].as_str().unwrap();
     assert!((before..SystemTime::now()).contains(&humantime::parse_rfc3339(time).unwrap()));
     let output = sandbox.call(&["inspect", "key"]);
-    let expected = format!("`key` is free\n  job       last success started at {time}, ");
+    let expected = format!("`key` is free\n  job      last success started at {time}, ");
     assert!(output.code == Some(1) && output.stdout.starts_with(&expected), "{output:?}");
 
     assert_eq!(sandbox.call(&["forget", "key"]).code, Some(0));

@@ -84,7 +84,7 @@ impl fmt::Display for Holder {
             write!(f, " and {} more", self.holders - 1)?;
         }
         if let Some(fence) = self.fence {
-            write!(f, " (fence {fence})")?;
+            write!(f, " (fencing token {fence})")?;
         }
         if let Some(held) = self.held_for {
             write!(f, " for {}", humantime::format_duration(whole_millis(held)))?;

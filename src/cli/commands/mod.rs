@@ -17,6 +17,6 @@ pub(crate) mod watch;
 /// The exit codes in the help of `forget`, `inspect`, `jobs`, `list`, `release` and `watch`.
 // A line continuation after the opening quote would strip the indentation.
 const COMMON_EXIT_CODES: &str = "   64  usage or configuration error, or unsupported operation
-   69  the lock service is unavailable
+   69  the store is unavailable
    70  internal or operating system error
-   77  permission denied by the lock service or the file system";
+   77  permission denied by the store or the file system";

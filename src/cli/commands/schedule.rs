@@ -5,14 +5,18 @@ use clap::Args;
 
 use crate::cli::output::exit::Exit;
 
+pub(super) const JOBS: &str = "Jobs";
+
 #[derive(Debug, Args)]
 pub(crate) struct ScheduleArgs {
     /// The job's schedule, as a cron expression such as '0 2 * * *' or @daily.
     #[arg(long, value_name = "CRON", requires = "tz")]
+    #[arg(help_heading = JOBS)]
     pub(crate) schedule: Option<String>,
 
     /// The time zone of --schedule, such as Europe/Berlin or UTC.
     #[arg(long, value_name = "ZONE", requires = "schedule")]
+    #[arg(help_heading = JOBS)]
     tz: Option<String>,
 }
 

@@ -31,6 +31,10 @@ pub(crate) struct CapabilityReport {
     pub(crate) distributed: Option<bool>,
 }
 
+// The values of `fence` that state no condition.
+const STRICT_TOKENS: &str = "strict";
+const NO_TOKENS: &str = "none";
+
 /// A capability as a table column.
 pub(crate) struct Field {
     pub(crate) name: &'static str,
@@ -57,8 +61,11 @@ pub(crate) const GUARANTEES: [Field; 6] = [
     },
     Field {
         name: "fencing tokens",
-        description: "when tokens increase; strict means as long as the store keeps committed data",
-        value: |report| report.fence.clone(),
+        description: "strict tokens increase as long as the store keeps its committed data",
+        value: |report| match report.fence.as_str() {
+            plain @ (STRICT_TOKENS | NO_TOKENS) => plain.to_owned(),
+            condition => format!("increase {condition}"),
+        },
     },
     Field {
         name: "lease",
@@ -72,7 +79,7 @@ pub(crate) const GUARANTEES: [Field; 6] = [
     },
 ];
 
-/// The optional features.
+/// The optional features, under the names of their requirements.
 pub(crate) const FEATURES: [Field; 8] = [
     Field {
         name: "fair",
@@ -86,7 +93,7 @@ pub(crate) const FEATURES: [Field; 8] = [
     },
     Field { name: "permits", description: "semaphores", value: |report| yes_no(report.permits) },
     Field {
-        name: "remote re-entry",
+        name: "stored-reentrancy",
         description: "an owner can acquire its lock again from another process",
         value: |report| yes_no(report.stored_reentrancy),
     },
@@ -96,13 +103,13 @@ pub(crate) const FEATURES: [Field; 8] = [
         value: |report| yes_no(report.inspection),
     },
     Field {
-        name: "forced release",
+        name: "forced-release",
         description: "any client can remove a holder",
         value: |report| yes_no(report.forced_release),
     },
     Field {
         name: "push",
-        description: "a release notifies waiters, so they do not depend on polling",
+        description: "release notifications, so that waiters do not depend on polling",
         value: |report| yes_no(report.push),
     },
     Field {
@@ -123,7 +130,7 @@ impl CapabilityReport {
     }
 
     pub(crate) fn has_fencing_tokens(&self) -> bool {
-        self.fence != "none"
+        self.fence != NO_TOKENS
     }
 }
 
@@ -141,10 +148,10 @@ impl From<&Capabilities> for CapabilityReport {
             _ => "?",
         };
         let fence = match capabilities.fencing {
-            Fencing::Strict => "strict",
+            Fencing::Strict => STRICT_TOKENS,
             Fencing::UnlessServerCrashes => "unless the server crashes",
             Fencing::UnlessClockStepsBack => "unless a clock steps back",
-            _ => "none",
+            _ => NO_TOKENS,
         };
         let failover = match capabilities.failover {
             Failover::Safe => "safe",

@@ -8,6 +8,7 @@ mod escape;
 pub(crate) mod exit;
 pub(crate) mod stderr;
 pub(crate) mod stdout;
+pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod warnings;
 

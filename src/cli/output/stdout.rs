@@ -1,7 +1,7 @@
 //! Prints text and JSON on standard output.
 
 use std::fmt::Display;
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
@@ -9,11 +9,28 @@ use serde::Serialize;
 
 use super::escape::{escaped_json, escaped_lines};
 use super::exit::{self, Exit};
+use super::table::{Table, Width};
 
 /// Prints `value` and a newline. Escapes control characters except newlines. If the pipe is
 /// closed (`| head`), fails silently with the exit code of SIGPIPE.
 pub(crate) fn print(value: impl Display) -> Result<(), Exit> {
     print_verbatim(escaped_lines(&value.to_string()))
+}
+
+/// Prints a table. If it has no rows, prints `if_empty` on a terminal, and nothing for a script.
+pub(crate) fn print_listing<const N: usize>(
+    header: [&str; N],
+    rows: Vec<[String; N]>,
+    if_empty: &str,
+) -> Result<(), Exit> {
+    if !rows.is_empty() {
+        let rows = [header.map(str::to_owned)].into_iter().chain(rows);
+        return print(Table::new(rows).render(Width::of_stdout()));
+    }
+    if std::io::stdout().is_terminal() {
+        return print(Table::paragraph(if_empty).render(Width::of_stdout()));
+    }
+    Ok(())
 }
 
 /// Like [`print()`], but without escaping. Use it only for code that lockkit generates.

@@ -1,4 +1,4 @@
-//! Formats wall-clock times.
+//! Formats times and durations.
 
 use std::time::{Duration, SystemTime};
 
@@ -30,6 +30,21 @@ pub(crate) fn approximate(duration: Duration) -> String {
     let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
     let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2 * size).unwrap_or((1, 's'));
     format!("{}{unit}", seconds / size)
+}
+
+/// Formats a measured duration with a suitable unit and about three digits.
+pub(crate) fn latency(duration: Duration) -> String {
+    format_micros(duration.as_secs_f64() * 1e6)
+}
+
+/// Like [`latency`], for a number of microseconds.
+pub(crate) fn format_micros(micros: f64) -> String {
+    match micros {
+        ..1e3 => format!("{micros:.0} µs"),
+        ..1e4 => format!("{:.1} ms", micros / 1e3),
+        ..1e6 => format!("{:.0} ms", micros / 1e3),
+        _ => format!("{:.1} s", micros / 1e6),
+    }
 }
 
 /// Formats `time`, followed by its distance from the current time.

@@ -2,6 +2,13 @@
 //!
 //! A job must know that before it takes its lock, because other machines would take the holder for a run.
 //! A command is rejected only if it is certain to fail. The [shim](super::exec_shim) reports the rest.
+//!
+//! The check covers the file, its permissions and its `#!` interpreter, also behind `/usr/bin/env NAME`. On
+//! Linux, it also covers a binary's format and loader. Other failures appear only under the lock, as when
+//! the file is removed during the wait, and recognizing them needs `/proc`. A `--no-wait` call in that
+//! moment finds the job running elsewhere. If it is unknown whether the kernel would run a binary, a job
+//! first gives other machines 2 s. That applies to one with another word size, and in a container to one
+//! that needs an emulator.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,6 +1,5 @@
 //! A snapshot of a key's holder, as text and as JSON.
 
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use crate::{Error, Holder, Key, Mode};
@@ -10,6 +9,10 @@ use lockkit_core::support::redact;
 
 use super::LockClient;
 use crate::cli::output::escaped;
+use crate::cli::output::table::{Table, Width};
+
+/// The name and value of a line in the text form. A field without a value is omitted.
+pub(crate) type Field = (&'static str, Option<String>);
 
 /// The state of a key at one instant. `lockkit inspect --help` documents the JSON form. Fields may
 /// be added, but existing ones must not change.
@@ -94,38 +97,38 @@ impl KeyState {
         };
         format!("{} {description}", self.at)
     }
-}
 
-impl fmt::Display for KeyState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Formats the state as a heading and a table, which ends with the `other` fields.
+    pub(crate) fn describe(&self, other: impl IntoIterator<Item = Field>, width: Width) -> String {
         let key = redact(&self.key).escape_debug().to_string();
-        if self.error.is_some() {
-            return write!(f, "the holder of `{key}` is unknown");
-        }
-        let Some(holder) = &self.holder else { return write!(f, "`{key}` is free") };
-        write!(f, "`{key}` is held")?;
-        let mut line = |name: &str, value: Option<String>| write_field(f, name, value);
-        line("by", holder.label.as_ref().map(|label| label.escape_debug().to_string()))?;
-        line("mode", self.inspected.as_ref().map(|inspected| inspected.mode.to_string()))?;
-        line("holders", (holder.holders > 1).then(|| holder.holders.to_string()))?;
-        line("fence", holder.fence.map(|fence| fence.to_string()))?;
-        line("token", holder.token.clone())?;
-        line("for", holder.held_for_ms.map(format_ms))?;
-        let claimed_ago = holder.claimed_ago_ms.map(format_ms);
-        line("claimed", claimed_ago.map(|ago| ago + " ago, including any wait"))?;
-        let left = holder.expires_in_ms.map(format_ms);
-        line("free in", left.map(|left| left + " at the latest, unless renewed"))?;
-        line("waiting", holder.waiting.filter(|n| *n > 0).map(|waiting| waiting.to_string()))
-    }
-}
+        let heading = match (&self.error, &self.holder) {
+            (Some(_), _) => format!("the holder of `{key}` is unknown"),
+            (None, Some(_)) => format!("`{key}` is held"),
+            (None, None) => format!("`{key}` is free"),
+        };
 
-/// Appends a line to the text form of a [`KeyState`], unless `value` is `None`.
-pub(crate) fn write_field(
-    f: &mut fmt::Formatter<'_>,
-    name: &str,
-    value: Option<String>,
-) -> fmt::Result {
-    value.map_or(Ok(()), |value| write!(f, "\n  {name:<9} {value}"))
+        let fields = self.holder_fields().into_iter().flatten().chain(other);
+        let rows = fields.filter_map(|(name, value)| Some([name.to_owned(), value?]));
+        let table = Table::new(rows).indented().render(width);
+        format!("{}\n{table}", Table::paragraph(&heading).render(width)).trim_end().to_owned()
+    }
+
+    fn holder_fields(&self) -> Option<[Field; 9]> {
+        let holder = self.holder.as_ref()?;
+        let claimed_ago = holder.claimed_ago_ms.map(format_ms);
+        let left = holder.expires_in_ms.map(format_ms);
+        Some([
+            ("by", holder.label.as_ref().map(|label| label.escape_debug().to_string())),
+            ("mode", self.inspected.as_ref().map(|inspected| inspected.mode.to_string())),
+            ("holders", (holder.holders > 1).then(|| holder.holders.to_string())),
+            ("fencing token", holder.fence.map(|fence| fence.to_string())),
+            ("claim token", holder.token.clone()),
+            ("for", holder.held_for_ms.map(format_ms)),
+            ("claimed", claimed_ago.map(|ago| ago + " ago, including any wait")),
+            ("free in", left.map(|left| left + " at the latest, unless renewed")),
+            ("waiting", holder.waiting.filter(|n| *n > 0).map(|waiting| waiting.to_string())),
+        ])
+    }
 }
 
 impl From<&Holder> for HolderJson {

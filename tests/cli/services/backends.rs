@@ -24,7 +24,7 @@ const COMMAND_CHECKS: [Check; 10] = [
 
 type Check = fn(&Cli, &Service);
 
-/// A lock service and its expected behaviour.
+/// A store and its expected behaviour.
 #[derive(Clone, Copy)]
 struct Service<'a> {
     url: &'a str,
@@ -187,7 +187,7 @@ fn list(cli: &Cli, service: &Service) {
     let (job, _) = cli.hold("list");
     let listed = cli.expect(0, &["list", "li"]).stdout;
     let pid = format!("process {} ", job.pid().as_raw_nonzero());
-    assert!(listed.starts_with("list  held by ") && listed.contains(&pid), "{listed}");
+    assert!(listed.contains("\nlist  exclusive ") && listed.contains(&pid), "{listed}");
     assert_eq!(cli.expect(0, &["list", "lo"]).stdout, "");
     job.signal(Signal::TERM);
     job.wait();
@@ -224,11 +224,15 @@ fn doctor(cli: &Cli, service: &Service) {
 fn compare(cli: &Cli, service: &Service) {
     let args =
         ["compare", "--workload", "contended,handover", "--duration", "200ms", "--tasks", "2"];
-    let output = cli.expect(0, &[&args[..], &[service.url]].concat());
+    cli.expect(0, &[&args[..], &["--markdown", "report.md", service.url]].concat());
     let has_server_work = |line: &str| {
-        line.strip_suffix(service.work_unit).is_some_and(|rest| rest.ends_with(char::is_numeric))
+        let last_cell = line.trim_end_matches(" |");
+        last_cell
+            .strip_suffix(service.work_unit)
+            .is_some_and(|rest| rest.ends_with(char::is_numeric))
     };
-    assert!(output.stdout.lines().any(has_server_work), "{}", output.stdout);
+    let report = cli.sandbox.read("report.md");
+    assert!(report.lines().any(has_server_work), "{report}");
 }
 
 #[test]

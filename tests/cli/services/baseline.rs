@@ -101,10 +101,13 @@ fn a_new_warning_is_less_safe_and_reports_omit_the_address_and_password() {
     assert!(output.stderr.contains(message), "{output:?}");
     assert!(!output.stderr.contains("measuring again"), "{output:?}");
     let files = ["json", "md", "html"].map(|name| cli.sandbox.read(name));
-    for report in files.iter().chain([&output.stdout]) {
+    for report in &files {
         for part in ["server 1", "a primary with 0 replicas", "appendonly", "allkeys-lru"] {
             assert!(report.contains(part), "{part}: {report}");
         }
+    }
+    assert!(output.stdout.contains("allkeys-lru"), "{output:?}");
+    for report in files.iter().chain([&output.stdout]) {
         assert!(!report.contains("s3cret") && !report.contains(&address), "{report}");
     }
 }

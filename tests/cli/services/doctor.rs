@@ -113,6 +113,7 @@ fn reports_eviction_and_outages() {
     let output = cli.expect(64, &["doctor", &url]);
     assert!(output.stdout.contains("WARNING  backend") && output.stdout.contains("allkeys-lru"));
     assert!(output.stdout.contains("no lock is granted"), "{}", output.stdout);
+    assert_eq!(output.stdout.matches("`noeviction`").count(), 1, "{}", output.stdout);
     let output = cli.expect(1, &["doctor", &format!("{url}?acknowledge=eviction")]);
     assert!(output.stdout.contains("allkeys-lru") && output.stdout.contains("ok       lock"));
     server.process().kill().unwrap();
@@ -245,7 +246,11 @@ fn the_verdict_is_unknown_without_a_connection_or_login() {
         let cli = Cli::new(url);
         let text = cli.expect(code, &["doctor", "--allow-acknowledged"]).stdout;
         let last = text.lines().last().unwrap();
-        assert!(last.starts_with("Verdict: unknown: ") && last.contains(cause), "{text}");
+        assert!(last.starts_with("Verdict: unknown: the store cannot be used"), "{text}");
+        assert!(
+            text.lines().any(|line| line.starts_with("ERROR") && line.contains(cause)),
+            "{text}"
+        );
 
         let verdict = &cli.doctor()["verdict"];
         assert!(verdict["rating"] == "unknown" && verdict["remedy"].is_null(), "{verdict}");

@@ -15,7 +15,7 @@ fn check_commands(url: &str, fill: impl FnOnce()) {
     fill();
     cli.expect(69, &["run", "--no-wait", "other", "--", "true"]);
     cli.expect(0, &["inspect", "held"]);
-    assert!(cli.expect(0, &["list"]).stdout.starts_with("held "));
+    assert!(cli.expect(0, &["list"]).stdout.contains("\nheld "));
     cli.expect(0, &["release", "--fence", &fence.to_string(), "held"]);
     cli.expect(1, &["inspect", "held"]);
 }

@@ -227,7 +227,7 @@ fn the_gate_accepts_unchanged_deployments_and_states_its_scope() {
     let scope = "Compared with the baseline: redis (capabilities, verdict, settings, speed). Not \
                  compared: redis (faults); sqlite, which is not in the baseline; postgres, which is \
                  only in the baseline.";
-    assert!(report.ends_with(scope), "{report}");
+    assert!(report.contains(&format!("{scope} For the full report")), "{report}");
     compare(&cli, 1, &[&["--strict"], &added[..]].concat());
 }
 

@@ -25,9 +25,7 @@ fn every_command_prints_a_warning_once() {
     ] {
         let output = cli.expect(code, args);
         assert_eq!(output.warnings_with(CAUSE), 1, "expected one warning: {args:?}: {output:?}");
-        // The report of `compare` has it in the verdict, and among the server's warnings.
-        let expected = if args[0] == "compare" { 2 } else { 0 };
-        assert_eq!(output.stdout.matches(CAUSE).count(), expected, "{output:?}");
+        assert!(!output.stdout.contains(CAUSE), "{output:?}");
     }
     let watch = cli.start(&["watch", "key"]);
     wait_until("watch prints the warning", || watch.stderr().contains(CAUSE));

@@ -14,7 +14,7 @@ use super::report::{Cost, Cycles, FORMAT, Report, Service};
 use crate::cli::output::exit::Exit;
 use crate::config::text_file;
 
-/// The baseline cost and current cost of one workload on one lock service.
+/// The baseline cost and current cost of one workload on one store.
 pub(super) struct Comparison {
     pub(super) service: String,
     pub(super) workload: &'static str,
@@ -57,14 +57,14 @@ pub(super) fn check_tasks(baseline: &Report, tasks: u16) -> Result<(), Exit> {
     Err(Exit::usage(format!("the baseline used {expected} tasks; pass `--tasks {expected}`")))
 }
 
-/// Renames services of the baseline whose default name has changed with a URL parameter, and returns
+/// Renames stores of the baseline whose default name has changed with a URL parameter, and returns
 /// their old and new names. Those without a match are paired in order if they have the same backend.
 pub(super) fn match_services(
     baseline: &mut Report,
     candidates: &[Candidate],
 ) -> Vec<(String, String)> {
     let mut renamed = Vec::new();
-    // A new parameter on the first of two equal services also passes its name on to the second.
+    // A new parameter on the first of two equal stores also passes its name on to the second.
     let is_same_list = candidates.len() == baseline.services.len()
         && candidates.iter().any(|candidate| baseline.service(&candidate.name).is_none())
         && candidates.iter().zip(&baseline.services).all(|(candidate, before)| {
@@ -96,7 +96,7 @@ fn rename(before: &mut Service, candidate: &Candidate) -> (String, String) {
 }
 
 /// Fails before measuring if there would be nothing to compare: no selected workload reports a
-/// cost, or none of the services is in the baseline.
+/// cost, or none of the stores is in the baseline.
 pub(super) fn check_overlap<'a>(
     baseline: &Report,
     mut names: impl Iterator<Item = &'a str>,
@@ -118,7 +118,7 @@ pub(super) fn check_overlap<'a>(
 fn no_overlap(baseline: &Report) -> Exit {
     let names: Vec<_> = baseline.services.iter().map(|s| s.name.as_str()).collect();
     Exit::usage(format!(
-        "no service and workload of this run is in the baseline, which contains {}; use \
+        "no store and workload of this run is in the baseline, which contains {}; use \
          `NAME=URL` to match a name",
         names.join(", ")
     ))
@@ -135,7 +135,7 @@ pub(super) fn compare_reports(baseline: &Report, now: &Report) -> Result<Vec<Com
     Ok(comparisons)
 }
 
-/// Returns the names of the services of `report` that `other` lacks.
+/// Returns the names of the stores of `report` that `other` lacks.
 pub(super) fn only_in<'a>(report: &'a Report, other: &Report) -> Vec<&'a str> {
     let names = report.services.iter().map(|service| service.name.as_str());
     names.filter(|name| other.service(name).is_none()).collect()
@@ -216,7 +216,7 @@ impl Comparison {
         self.minimum_change() > limit
     }
 
-    /// Describes the change in the rate, if the service has moved to another backend.
+    /// Describes the change in the rate, if the store has moved to another backend.
     pub(super) fn describe_move(&self) -> Option<String> {
         let Self { service, workload, slowdown, has_same_backend, .. } = self;
         let factor = slowdown.recip();

@@ -1,4 +1,4 @@
-//! Names and connects the lock services to compare.
+//! Names and connects the stores to compare.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::cli::store::location::with_params;
 use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, LockClient};
 
-/// How long to retry connecting, in case the service is still starting.
+/// How long to retry connecting, in case the store is still starting.
 const CONNECT_RETRY_TIME: Duration = Duration::from_secs(5);
 
-/// A lock service under test.
+/// A store under test.
 pub(crate) struct Candidate {
     pub(crate) name: String,
     /// Whether the user has chosen the name.
@@ -47,14 +47,14 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
         };
         let name = if count > 1 { format!("{name} #{count}") } else { name };
         if candidates.iter().any(|candidate| candidate.name == name) {
-            return Err(Exit::usage(format!("two lock services have the name `{name}`")));
+            return Err(Exit::usage(format!("two stores have the name `{name}`")));
         }
         candidates.push(connect(name, is_named, selection, args).await?);
     }
     Ok(candidates)
 }
 
-/// Selects each lock service, with the name that the user has given it.
+/// Selects each store, with the name that the user has given it.
 fn select_all(args: &CompareArgs) -> Result<Vec<(Option<&str>, SelectedStore)>, Exit> {
     let variables = Variables::read(args.env_file.as_deref())?;
     let mut selected = Vec::new();

@@ -1,4 +1,4 @@
-//! The results of fault injection in the JSON report. `docs/reference/compare.md` describes them.
+//! The results of fault injection in the JSON report. `lockkit help compare` describes them.
 //!
 //! Do not rename or change fields while the report's `format` is 1. New fields may be added.
 
@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// One fault, injected once into one lock service.
+/// One fault, injected once into one store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Trial {
     /// The name of a built-in fault, or the `NAME` of `--fault`.
     pub(super) fault: String,
     /// Whether `--fault` defined the fault.
     pub(super) custom: bool,
-    /// Whether the fault cannot happen to this service. It is then also [`Outcome::NotTested`].
+    /// Whether the fault cannot happen to this store. It is then also [`Outcome::NotTested`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) not_applicable: bool,
     #[serde(flatten)]
@@ -94,7 +94,7 @@ pub(super) struct Hold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     Observed,
-    /// No holder noticed the command, so it may have missed this service.
+    /// No holder noticed the command, so it may have missed this store.
     Invisible,
     /// The outage outlasted the TTL, so a lock that the store had lost would have expired anyway.
     Inconclusive,

@@ -1,4 +1,4 @@
-//! Detects a lock service that is less safe than in the baseline.
+//! Detects a store that is less safe than in the baseline.
 //!
 //! Each rule ignores results that can differ between two runs of an unchanged deployment, so a
 //! change needs no confirmation.
@@ -20,7 +20,7 @@ const FENCING: &[&str] =
     &["none", "unless the server crashes", "unless a clock steps back", "strict"];
 const FAILOVER: &[&str] = &["unsafe", "safe if synchronous", "safe"];
 
-/// Describes each change, starting with the name of its service. If a signal interrupted the run,
+/// Describes each change, starting with the name of its store. If a signal interrupted the run,
 /// an untested fault is not a change.
 pub(super) fn changes(baseline: &Report, now: &Report, was_interrupted: bool) -> Vec<String> {
     let mut all = Vec::new();
@@ -158,7 +158,7 @@ mod tests {
         super::changes(baseline, now, false)
     }
 
-    /// A CP service with strict fencing tokens, and no warnings or overlaps.
+    /// A CP store with strict fencing tokens, and no warnings or overlaps.
     fn report(change: impl FnOnce(&mut Service)) -> Report {
         let mut report: Report = serde_json::from_str(GOLDEN).unwrap();
         let service = &mut report.services[0];

@@ -1,4 +1,4 @@
-//! `lockkit compare`: benchmarks lock services and reports the results.
+//! `lockkit compare`: benchmarks stores and reports the results.
 
 pub(crate) mod args;
 mod baseline;
@@ -23,11 +23,14 @@ use self::report::Report;
 use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::stderr;
 use crate::cli::output::stdout::{json, print};
+use crate::cli::output::table::{Table, Width};
 use crate::cli::process::signals::Signals;
 use crate::cli::store;
 
 /// The number of additional runs that must confirm a regression.
 const CONFIRMATION_RUNS: usize = 2;
+
+const REPORT_HINT: &str = "For the full report, add `--markdown FILE` or `--html FILE`.";
 
 pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
     let faults = Fault::selected(&args)?;
@@ -143,7 +146,12 @@ fn write_reports(
         save(args.markdown.as_deref(), || Ok(render::markdown::page(sections))),
         save(args.html.as_deref(), || Ok(render::html::page(report, sections))),
     ];
-    let printed = print(render::text::page(sections));
+    let mut summary = render::text::summary(sections, Width::of_stdout());
+    if args.markdown.is_none() && args.html.is_none() {
+        summary =
+            format!("{summary}\n\n{}", Table::paragraph(REPORT_HINT).render(Width::of_stdout()));
+    }
+    let printed = print(summary);
     saved.into_iter().chain([printed]).collect()
 }
 

@@ -1,4 +1,4 @@
-//! The JSON report, which is also read back as a baseline. `docs/reference/compare.md` describes it.
+//! The JSON report, which is also read back as a baseline. `lockkit help compare` describes it.
 //!
 //! Do not rename or change fields while `format` is 1. New fields may be added.
 
@@ -32,7 +32,7 @@ pub(super) struct Report {
     pub(super) services: Vec<Service>,
 }
 
-/// The results for one lock service.
+/// The results for one store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Service {
     pub(super) name: String,

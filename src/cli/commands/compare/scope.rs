@@ -8,7 +8,7 @@ use super::fault_report::{Effect, Outcome, Trial};
 use super::report::{Report, Service};
 
 /// One sentence for what was compared, and one for what was not. `renamed` has the baseline's names
-/// of services that have another one now.
+/// of stores that have another one now.
 pub(super) fn describe(
     baseline: &Report,
     now: &Report,
@@ -37,7 +37,7 @@ pub(super) fn describe(
     format!("Compared with the baseline: {}. Not compared: {omitted}.", compared.join("; "))
 }
 
-/// Returns the aspects of a service that were compared, and those that were not.
+/// Returns the aspects of a store that were compared, and those that were not.
 fn aspects(
     before: &Service,
     now: &Service,
@@ -83,7 +83,7 @@ fn aspects(
 pub(super) fn gaps(baseline: Option<&Report>, now: &Report) -> Vec<String> {
     let mut gaps = Vec::new();
     if let Some(baseline) = baseline {
-        // A new service has nothing to be worse than, but a dropped one escapes every check.
+        // A new store has nothing to be worse than, but a dropped one escapes every check.
         let dropped = only_in(baseline, now).into_iter();
         gaps.extend(dropped.map(|name| format!("{name} is in the baseline, but was not measured")));
     }

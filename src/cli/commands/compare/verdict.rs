@@ -1,4 +1,4 @@
-//! Adds what a run has observed to the verdict from a service's deployment.
+//! Adds what a run has observed to the verdict from a store's deployment.
 
 use super::fault_report::Effect;
 use super::report::Service;
@@ -18,6 +18,7 @@ pub(super) fn with_observations(mut verdict: Verdict, service: &Service) -> Verd
         }
         verdict.rating = Rating::EfficiencyOnly;
         verdict.reason = format!("{observed}; {}", verdict.reason);
+        verdict.headline = Some(observed);
         return verdict;
     }
     let survived = service.injected_faults.iter().filter(|t| t.effect() == Some(Effect::Observed));

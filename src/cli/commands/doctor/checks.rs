@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{Examination, members, servers, tls};
 use crate::cli::commands::compare::measure::handover;
+use crate::cli::output::time::latency;
 use crate::cli::store::LockClient;
 
 const KEY: &str = "lockkit:doctor";
@@ -35,7 +36,7 @@ pub(super) fn lacks_access(check: &str, error: &Error) -> bool {
     }
 }
 
-/// Uses the lock service as an application would, and appends the results to `examination`.
+/// Uses the store as an application would, and appends the results to `examination`.
 pub(in crate::cli::commands) async fn run_all(
     url: &str,
     clients: &[LockClient; 2],
@@ -65,7 +66,7 @@ async fn run_until_failure(
     first.map_err(|error| ("answer", error))?;
     let start = Instant::now();
     lock.ping().await.map_err(|error| ("answer", error))?;
-    let text = format!("the ping took {:.1?}", start.elapsed());
+    let text = format!("the ping took {}", latency(start.elapsed()));
     findings.push(Finding::new(Check::Health, Status::Passed, text).topic("answer"));
     examination.servers = servers::check(lock, findings).await;
     lock.core().await_short_grace_period().await;
@@ -129,9 +130,10 @@ async fn check_notifications(
             break;
         }
     }
-    let (status, text) = match lock.core().capabilities().push {
-        true => classify_handover(shortest, round_trip, poll_interval),
-        false => (Status::Passed, format!("waiters poll; a hand-over took {shortest:.1?}")),
+    let (status, text) = if lock.core().capabilities().push {
+        classify_handover(shortest, round_trip, poll_interval)
+    } else {
+        (Status::Passed, format!("waiters poll; a hand-over took {}", latency(shortest)))
     };
     findings.push(Finding::new(Check::Notifications, status, text));
     Ok(())
@@ -143,18 +145,20 @@ fn classify_handover(
     round_trip: Duration,
     poll_interval: Duration,
 ) -> (Status, String) {
+    let time = latency(took);
     if took < poll_interval * 8 / 10 {
-        (Status::Passed, format!("a waiter acquired the lock {took:.1?} after its release"))
+        (Status::Passed, format!("a waiter acquired the lock {time} after its release"))
     } else if took < round_trip.saturating_mul(HANDOVER_ROUND_TRIPS) {
         let text = format!(
-            "not tested: with a round trip of {round_trip:.1?}, a hand-over of {took:.1?} does not \
-             show whether the waiter was notified; raise `poll_min` to test it"
+            "not tested: with a round trip of {}, a hand-over of {time} does not show whether the \
+             waiter was notified; raise `poll_min` to test it",
+            latency(round_trip)
         );
         (Status::NotChecked, text)
     } else {
         let text = format!(
-            "a hand-over took {took:.1?}, so the waiter polled instead of being notified; check \
-             whether a pooler, proxy or missing permission blocks notifications"
+            "a hand-over took {time}, so the waiter polled instead of being notified; check whether a \
+             pooler, proxy or missing permission blocks notifications"
         );
         (Status::Failed, text)
     }

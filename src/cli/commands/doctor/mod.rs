@@ -4,11 +4,10 @@ pub(crate) mod args;
 mod checks;
 mod members;
 mod servers;
+mod text;
 mod tls;
 mod verdict;
 mod whole_file;
-
-use std::fmt;
 
 use lockkit_core::support::{Check, Consequence, Finding, Status};
 use serde::Serialize;
@@ -17,9 +16,9 @@ use self::args::DoctorArgs;
 pub(super) use self::checks::run_all;
 pub(super) use self::verdict::{Rating, Verdict};
 use crate::cli::output::capabilities::CapabilityReport;
-use crate::cli::output::escaped;
 use crate::cli::output::exit::{Exit, WARNINGS};
 use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::table::Width;
 use crate::cli::process::signals::Signals;
 use crate::cli::store::env_file::Variables;
 use crate::cli::store::selection::SelectedStore;
@@ -138,7 +137,11 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     };
     let target = Target::open(selection)?;
     let diagnosis = diagnose(target, &mut Signals::register()?).await?;
-    if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
+    if args.json {
+        print_json(&diagnosis)
+    } else {
+        print(text::report(&diagnosis, Width::of_stdout()))
+    }?;
     Ok(Exit::silent(diagnosis.exit_code(args.allow_acknowledged)))
 }
 
@@ -171,7 +174,9 @@ async fn diagnose(target: Target, signals: &mut Signals) -> Result<Diagnosis, Ex
     let result = result?;
     let verdict = match &result {
         Err((check, error)) if checks::lacks_access(check, error) => {
-            Verdict::plain(Rating::Unknown, error.to_string())
+            // The error is also a finding, so the text does not repeat it.
+            let headline = Some(format!("the store cannot be used ({})", error.reason()));
+            Verdict { headline, ..Verdict::plain(Rating::Unknown, error.to_string()) }
         }
         Err((check, _)) => Verdict::new(core.capabilities(), &examination.findings, Some(check)),
         Ok(()) => Verdict::new(core.capabilities(), &examination.findings, None),
@@ -196,30 +201,4 @@ async fn diagnose(target: Target, signals: &mut Signals) -> Result<Diagnosis, Ex
     let backend = capabilities.name;
     let capabilities = capabilities.into();
     Ok(Diagnosis { backend, store, severity, findings, capabilities, verdict, failure })
-}
-
-impl fmt::Display for Diagnosis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Entry { check, severity, text, name, acknowledged, finding, .. } in &self.findings {
-            let severity = match severity {
-                Severity::Ok if finding.status != Status::Passed => "NOTE",
-                _ => severity.label(),
-            };
-            write!(f, "{severity:<8} {check:<9} {}", escaped(text))?;
-            if finding.is_warning() && finding.check != Check::Other {
-                write!(f, " [{name}{}]", if *acknowledged { ", acknowledged" } else { "" })?;
-            }
-            writeln!(f)?;
-        }
-        match self.backend {
-            "migration" => writeln!(f, "\nCapabilities of the migration")?,
-            scheme => writeln!(f, "\nCapabilities of `{scheme}:`")?,
-        }
-        for (name, value) in self.capabilities.entries() {
-            writeln!(f, "  {name:<26} {value}")?;
-        }
-        writeln!(f, "  {}", self.capabilities.two_holders)?;
-        writeln!(f, "\nStore: {}", escaped(&self.store))?;
-        write!(f, "Verdict: {}: {}", self.verdict.rating, escaped(&self.verdict.explanation()))
-    }
 }

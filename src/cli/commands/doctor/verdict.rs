@@ -1,4 +1,4 @@
-//! What a lock service can be relied on for, from its capabilities and findings.
+//! What a store can be relied on for, from its capabilities and findings.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -30,11 +30,14 @@ pub(crate) struct Verdict {
     /// What else keeps the rating from being "correctness", with the remedies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) obstacles: Vec<String>,
+    /// Replaces `reason` in the [sentence](Self::sentence).
+    #[serde(skip)]
+    pub(crate) headline: Option<String>,
 }
 
 impl Verdict {
     pub(crate) fn plain(rating: Rating, reason: impl Into<String>) -> Self {
-        Self { rating, reason: reason.into(), remedy: None, obstacles: Vec::new() }
+        Self { rating, reason: reason.into(), remedy: None, obstacles: Vec::new(), headline: None }
     }
 
     /// `failed_check` is the check that has ended the examination early, if any.
@@ -58,12 +61,15 @@ impl Verdict {
         let because = |rating| move |finding| Self::because(rating, finding);
         let mut limits: Vec<_> =
             failures.into_iter().map(because(Rating::EfficiencyOnly)).collect();
-        limits.extend(Self::by_design(capabilities));
+        let by_design = Self::by_design(capabilities);
+        // No remedy of a finding is enough for such a backend, so its limit is the most important one.
+        let headline = by_design.as_ref().map(Self::explanation);
+        limits.extend(by_design);
         let unfinished = failed_check.map(|check| format!("the check `{check}` failed"));
         limits.extend(unfinished.map(|reason| Self::plain(Rating::Unknown, reason)));
         limits.extend(about_safety(Status::NotChecked).map(because(Rating::Unknown)));
         if let Some((main, others)) = limits.split_first() {
-            return main.clone().with_obstacles(others);
+            return Self { headline, ..main.clone().with_obstacles(others) };
         }
         let replication =
             about_safety(Status::Passed).find(|each| each.check == Check::Replication);
@@ -116,6 +122,11 @@ impl Verdict {
             }
         }
         self
+    }
+
+    /// The most important reason. It repeats no remedy of a finding.
+    pub(crate) fn sentence(&self) -> &str {
+        self.headline.as_ref().unwrap_or(&self.reason)
     }
 
     /// The reason, followed by the remedy and the other obstacles.
@@ -171,6 +182,18 @@ mod tests {
         let text = explain(Consistency::Ap(""), &[disk]);
         assert!(text.starts_with("no log; enable it. That is not enough"), "{text}");
         assert!(text.ends_with("use a CP backend"), "{text}");
+    }
+
+    #[test]
+    fn the_sentence_names_the_limit_that_no_remedy_of_a_finding_removes() {
+        let disk = [Finding::warning(Check::Persistence, "no log", "enable it")];
+        let sentence = |consistency| {
+            let mut capabilities = Capabilities::new("store", consistency, LeaseKind::Expires);
+            capabilities.failover = Failover::Safe;
+            Verdict::new(&capabilities, &disk, None).sentence().to_owned()
+        };
+        assert_eq!(sentence(Consistency::Cp("")), "no log");
+        assert!(sentence(Consistency::Ap("")).starts_with("the backend favours availability"));
     }
 
     #[test]

@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use super::args::DoctorArgs;
 use super::{Diagnosis, Severity, Target, diagnose};
-use crate::cli::output::escaped;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::table::{Table, Width};
 use crate::cli::process::signals::Signals;
 use crate::cli::store::env_file::Variables;
 use crate::cli::store::selection::{SelectedStore, names_old_store};
@@ -37,10 +37,25 @@ pub(super) async fn check(args: &DoctorArgs, variables: &Variables) -> Result<Ex
         ));
     }
     let locks = SelectedStore::each_named(&args.store, variables)?;
-    let Some(width) = locks.iter().map(|(name, _)| name.len()).max() else {
+    if locks.is_empty() {
         return Err(Exit::usage("the configuration file has no `[lock.NAME]` table"));
-    };
+    }
 
+    let mut rows = Vec::new();
+    let result = check_each(locks, args, &mut rows).await;
+    // After a signal, these are the locks that were checked until then.
+    if !rows.is_empty() {
+        print(Table::new(rows).render(Width::of_stdout()))?;
+    }
+    result
+}
+
+/// Prints the JSON of each lock, or adds its line of text to `rows`.
+async fn check_each(
+    locks: Vec<(String, SelectedStore)>,
+    args: &DoctorArgs,
+    rows: &mut Vec<[String; 3]>,
+) -> Result<Exit, Exit> {
     let mut signals = Signals::register()?;
     let mut worst = 0;
     // One at a time, because locks that share a store have the same test keys.
@@ -60,7 +75,7 @@ pub(super) async fn check(args: &DoctorArgs, variables: &Variables) -> Result<Ex
             print_json(&Line { lock: &name, outcome })?;
         } else {
             let (severity, text) = outcome.summary();
-            print(format_args!("{name:<width$}  {:<7}  {}", severity.label(), escaped(&text)))?;
+            rows.push([name, severity.label().to_owned(), text]);
         }
     }
     Ok(Exit::silent(worst))

@@ -10,8 +10,9 @@ use crate::connect::registry;
 /// Print what to create in a store: SQL tables or a Kubernetes Role.
 ///
 /// On SQL, lockkit creates the lock table and the table of job records on first use. Use this
-/// command if you manage the schema yourself and set `migrate=false` in the URL. For PostgreSQL and
-/// MySQL, it also prints `lockkit_fences`, which only the library's transaction functions use.
+/// command if you manage the schema yourself and set `migrate=false` in the URL. It also prints
+/// `lockkit_fences`, which lockkit never creates. The library's fencing checks and its locks inside a
+/// transaction need that table, in the database of the protected data.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
     /// The backend. Only those that this program was built with are listed.

@@ -6,7 +6,6 @@
 
 pub(crate) mod args;
 
-use std::fmt;
 use std::time::SystemTime;
 
 use crate::{Error, JobStatus, ScheduleOutcome};
@@ -16,9 +15,10 @@ use serde::Serialize;
 use self::args::InspectArgs;
 use crate::cli::output::exit::{Exit, NOT_HELD};
 use crate::cli::output::stdout::{print, print_json};
-use crate::cli::output::{escaped, time};
+use crate::cli::output::table::Width;
+use crate::cli::output::time;
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
-use crate::cli::store::key_state::{KeyState, write_field};
+use crate::cli::store::key_state::KeyState;
 use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, location, misplaced};
 
@@ -80,7 +80,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
         overdue: latest.map(|latest| latest.outcome == ScheduleOutcome::Ran(())),
         job,
     };
-    if args.json { print_json(&report) } else { print(&report) }?;
+    if args.json { print_json(&report) } else { print(report.describe(Width::of_stdout())) }?;
     Ok(exit)
 }
 
@@ -93,20 +93,22 @@ fn describe_success(job: &JobStatus) -> String {
     format!("last success {relation} {}", time::with_age(at))
 }
 
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.state)?;
+impl Report {
+    fn describe(&self, width: Width) -> String {
         let error = self.last_success_error.as_ref();
-        let unknown = error.map(|error| format!("last success unknown: {}", escaped(error)));
-        write_field(f, "job", self.job.as_ref().map(describe_success).or(unknown))?;
-        write_field(f, "state", self.job_state.map(str::to_owned))?;
-        write_field(f, "attempt", self.job.as_ref().and_then(describe_attempt))?;
-        if let Some(at) = &self.scheduled_at
-            && self.overdue == Some(true)
-        {
-            write_field(f, "overdue", Some(format!("the run at {at} has not succeeded")))?;
-        }
-        write_field(f, "next due", self.next_due.clone())?;
-        write_field(f, "store", Some(escaped(&self.store)))
+        let unknown = error.map(|error| format!("last success unknown: {error}"));
+        let overdue = match (&self.scheduled_at, self.overdue) {
+            (Some(at), Some(true)) => Some(format!("the run at {at} has not succeeded")),
+            _ => None,
+        };
+        let fields = [
+            ("job", self.job.as_ref().map(describe_success).or(unknown)),
+            ("state", self.job_state.map(str::to_owned)),
+            ("attempt", self.job.as_ref().and_then(describe_attempt)),
+            ("overdue", overdue),
+            ("next due", self.next_due.clone()),
+            ("store", Some(self.store.clone())),
+        ];
+        self.state.describe(fields, width)
     }
 }

@@ -37,7 +37,7 @@ With --json, prints one line per job. Unavailable values are null.
 /// List jobs, how their last attempts ended, and when they are due.
 ///
 /// A job is a key that `lockkit run --schedule`, `--once-per` or the library's equivalents have
-/// used. The lock service provides the schedule of each job's latest call. `lockkit forget` removes
+/// used. The store provides the schedule of each job's latest call. `lockkit forget` removes
 /// a retired job.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -53,7 +53,8 @@ pub(crate) struct JobsArgs {
 
     /// Exit with 1 if a job is overdue by more than --grace, or if there is no job.
     ///
-    /// The check also fails if the record of a job does not show when it is due.
+    /// The check also fails if the record of a job does not show when it is due. It uses the schedule
+    /// of the job's latest call, so a call with an edited schedule ends an alert.
     #[arg(long)]
     pub(crate) check: bool,
 
@@ -63,7 +64,8 @@ pub(crate) struct JobsArgs {
 
     /// How long after it is due a job may still lack a success.
     ///
-    /// A first attempt that starts within this time may run until the job is next due.
+    /// A first attempt that starts within this time may run until the job is next due. Once an attempt
+    /// has failed, the job stays overdue until it succeeds, also while a retry is running.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration, default_value = "1h")]
     pub(crate) grace: Duration,
 

@@ -10,16 +10,13 @@ use serde::Serialize;
 
 use self::args::JobsArgs;
 use crate::cli::output::exit::{Exit, OVERDUE};
-use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::stdout::{print_json, print_listing};
 use crate::cli::output::{escaped, time, warnings};
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::millis;
 use crate::cli::store::{self, misplaced};
 
 const HEADER: [&str; 5] = ["JOB", "STATE", "LAST SUCCESS", "LAST ATTEMPT", "NEXT DUE"];
-
-/// Caps the padding, so that one long key or label does not widen every line.
-const MAX_COLUMN_WIDTH: usize = 60;
 
 /// The JSON form of a job. Its field names are stable.
 #[derive(Debug, Serialize)]
@@ -48,8 +45,8 @@ pub(crate) async fn jobs(args: JobsArgs) -> Result<Exit, Exit> {
     }
     if args.json {
         jobs.iter().try_for_each(|job| print_json(&to_json(job, args.grace)))?;
-    } else if !jobs.is_empty() {
-        print(table(&jobs, args.grace))?;
+    } else {
+        print_table(&jobs, &args)?;
     }
     Ok(if checks { check(&jobs, &args) } else { Exit::silent(0) })
 }
@@ -112,18 +109,13 @@ fn to_json(job: &JobStatus, grace: Duration) -> JobJson<'_> {
     }
 }
 
-fn table(jobs: &[JobStatus], grace: Duration) -> String {
-    let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(jobs.iter().map(|job| row(job, grace)));
-    let widths: [usize; 5] = std::array::from_fn(|column| {
-        let widest = rows.iter().map(|row| row[column].chars().count()).max();
-        widest.unwrap_or(0).min(MAX_COLUMN_WIDTH)
-    });
-    let lines = rows.iter().map(|row| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    });
-    lines.collect::<Vec<_>>().join("\n")
+fn print_table(jobs: &[JobStatus], args: &JobsArgs) -> Result<(), Exit> {
+    let rows = jobs.iter().map(|job| row(job, args.grace));
+    let if_empty = match args.prefix.as_str() {
+        "" => "The store has no job.",
+        _ => "The store has no job with this prefix.",
+    };
+    print_listing(HEADER, rows.collect(), if_empty)
 }
 
 fn row(job: &JobStatus, grace: Duration) -> [String; 5] {
@@ -132,7 +124,7 @@ fn row(job: &JobStatus, grace: Duration) -> [String; 5] {
         Err(_) => time::minute(due),
     });
     [
-        escaped(&redact(job.key.as_str())),
+        redact(job.key.as_str()).into_owned(),
         state_name(job.state).to_owned(),
         job.last_success.map_or_else(|| "never".to_owned(), time::minute),
         describe_attempt(job).unwrap_or_else(|| "-".to_owned()),

@@ -11,7 +11,12 @@ use crate::cli::store::args::StoreArgs;
 /// List held keys and their holders.
 ///
 /// Keys are fetched in pages of a few hundred, to limit the load on large stores. The list is not a
-/// snapshot: keys that are acquired or released during the scan may or may not appear.
+/// snapshot: keys that are acquired or released during the scan may or may not appear. On Redis, the
+/// scan covers all keys. On ZooKeeper, all keys arrive in one response.
+///
+/// AGE is the time since the grant, or on etcd and ZooKeeper since the request. FREE IN is the maximum
+/// time until the key is free, unless it is renewed. Both are rounded down. `lockkit inspect` and --json
+/// show the exact times, and the tokens.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "With --json, prints one line per key, in the format of `lockkit inspect --json`, without the \

@@ -3,18 +3,18 @@
 pub(crate) mod args;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use crate::{Cursor, Holder, Key, LockExt};
 use lockkit_core::support::redact;
 
 use self::args::ListArgs;
-use crate::cli::output::escaped;
 use crate::cli::output::exit::Exit;
-use crate::cli::output::stderr;
-use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::stdout::{print_json, print_listing};
+use crate::cli::output::{stderr, time};
 use crate::cli::store::key_state::KeyState;
 use crate::cli::store::{self, LockClient, misplaced};
+
+const HEADER: [&str; 5] = ["KEY", "MODE", "AGE", "FREE IN", "HOLDER"];
 
 pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     misplaced::warn_about_url(&args.prefix, "prefix");
@@ -39,8 +39,8 @@ pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     truncated |= cursor.is_some();
     if args.json {
         held.values().try_for_each(print_json)?;
-    } else if !held.is_empty() {
-        print(Lines(&held))?;
+    } else {
+        print_table(&held, &args.prefix)?;
     }
     if truncated {
         stderr::print(format_args!(
@@ -60,21 +60,26 @@ async fn fetch_holders(lock: &LockClient, keys: Vec<Key>) -> Result<Vec<(Key, Ke
     Ok(keys.into_iter().zip(holders).filter_map(state).collect())
 }
 
-/// Displays one line per key.
-struct Lines<'a>(&'a BTreeMap<Key, KeyState>);
+fn print_table(held: &BTreeMap<Key, KeyState>, prefix: &str) -> Result<(), Exit> {
+    let rows = held.iter().filter_map(|(key, state)| Some(row(key, state.holder()?)));
+    let if_empty = match prefix {
+        "" => "No key is held.",
+        _ => "No key with this prefix is held.",
+    };
+    print_listing(HEADER, rows.collect(), if_empty)
+}
 
-impl fmt::Display for Lines<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys: Vec<_> = self.0.keys().map(|key| escaped(&redact(key.as_str()))).collect();
-        // Cap the padding, so that one long key does not widen every line.
-        let width = keys.iter().map(|key| key.chars().count()).max().unwrap_or(0).min(40);
-        for (index, (key, state)) in keys.iter().zip(self.0.values()).enumerate() {
-            let separator = if index == 0 { "" } else { "\n" };
-            write!(f, "{separator}{key:<width$}  ")?;
-            if let Some(holder) = state.holder() {
-                write!(f, "{holder}")?;
-            }
-        }
-        Ok(())
+fn row(key: &Key, holder: &Holder) -> [String; 5] {
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let mut holders = or_dash(holder.label.as_deref().map(|label| redact(label).into_owned()));
+    if holder.holders > 1 {
+        holders = format!("{holders} and {} more", holder.holders - 1);
     }
+    [
+        redact(key.as_str()).into_owned(),
+        holder.mode.to_string(),
+        or_dash(holder.held_for.or(holder.claimed_ago).map(time::approximate)),
+        or_dash(holder.expires_in.map(time::approximate)),
+        holders,
+    ]
 }

@@ -15,21 +15,22 @@ locks a test key in both, and creates the place for the cut-over record.
 
 With --json, prints one object:
   old, new      the names of the two backends
-  lost          the capabilities that only the old store has, named as in --require
+  lost          the capabilities that only the old store has, as in --require
   gained        the capabilities that only the new store has
   notes         other differences, as sentences
-  tokens_from   \"old\" or \"new\", or null unless both stores issue fencing tokens
+  tokens_from   \"old\" or \"new\", or null unless both stores have fencing tokens
   fence_offset  the number that is added to that store's tokens, or null
 
 Exit codes:
     0  both stores work, and any requested change is recorded
    64  usage or configuration error
-   69  a lock service is unavailable; a requested change may have taken effect, so repeat it
+   69  a store is unavailable; a requested change may have taken effect, so
+       repeat it
    70  internal or operating system error
    75  a concurrent or recently killed `lockkit migrate` holds the test key
-   77  permission denied by a lock service or the file system";
+   77  permission denied by a store or the file system";
 
-/// Check a migration between two lock services, and switch its fencing tokens.
+/// Check a migration between two stores, and switch its fencing tokens.
 #[derive(Debug, Args)]
 #[command(after_help = DETAILS)]
 #[command(override_usage = "lockkit migrate [OPTIONS] --migrate-from <URL> --url <URL>")]

@@ -13,6 +13,7 @@ use self::args::MigrateArgs;
 use self::report::Report;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::table::Width;
 use crate::cli::output::warnings;
 use crate::cli::process::signals::Signals;
 use crate::cli::store;
@@ -58,7 +59,7 @@ pub(crate) async fn migrate(args: MigrateArgs) -> Result<Exit, Exit> {
     warnings::print_new();
     drop(migration);
     store::close_all(clients.iter()).await;
-    if args.json { print_json(&report?) } else { print(&report?) }?;
+    if args.json { print_json(&report?) } else { print(report?.describe(Width::of_stdout())) }?;
     Ok(Exit::silent(0))
 }
 

@@ -1,7 +1,5 @@
 //! The output of `lockkit migrate`.
 
-use std::fmt;
-
 use crate::backend::Core;
 use crate::migration::{Migration, Side, TokenSource};
 use crate::{Capabilities, Capability, Failover, FenceOffset, LeaseKind};
@@ -9,6 +7,7 @@ use serde::Serialize;
 
 use super::args::MigrateArgs;
 use super::next_url::{masked, standalone};
+use crate::cli::output::table::{Table, Width};
 
 /// The JSON field names are stable.
 #[derive(Debug, Serialize)]
@@ -21,7 +20,14 @@ pub(super) struct Report {
     fence_offset: Option<u64>,
     notes: Vec<String>,
     #[serde(skip)]
-    next_step: String,
+    next_step: NextStep,
+}
+
+#[derive(Debug)]
+struct NextStep {
+    instruction: String,
+    /// The lines to copy, which are therefore never wrapped.
+    configuration: Vec<String>,
 }
 
 impl Report {
@@ -44,6 +50,26 @@ impl Report {
             notes: notes(old, new),
             next_step: next_step(urls, offsets, tokens, args),
         }
+    }
+
+    pub(super) fn describe(&self, width: Width) -> String {
+        let list =
+            |names: &[&str]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        let tokens = match self.tokens_from.zip(self.fence_offset) {
+            Some((store, offset)) => format!("the {store} store's, plus {offset}"),
+            None => "none during the migration".to_owned(),
+        };
+        let mut rows = vec![
+            ("stores", format!("{} to {}; both work", self.old, self.new)),
+            ("capabilities lost", list(&self.lost)),
+            ("gained afterwards", list(&self.gained)),
+        ];
+        rows.extend(self.notes.iter().map(|note| ("note", note.clone())));
+        rows.push(("fencing tokens", tokens));
+
+        let table = Table::new(rows.iter().map(|(name, value)| [*name, value])).render(width);
+        let instruction = Table::paragraph(&self.next_step.instruction).render(width);
+        format!("{table}\n\n{instruction}\n  {}", self.next_step.configuration.join("\n  "))
     }
 }
 
@@ -88,60 +114,43 @@ fn next_step(
     [old_offset, new_offset]: [FenceOffset; 2],
     tokens: Option<TokenSource>,
     args: &MigrateArgs,
-) -> String {
-    let roll_out = |url, offset| {
-        format!(
-            "give every instance this URL, without `migrate_from`:\n  {}",
-            standalone(url, offset)
-        )
+) -> NextStep {
+    let roll_out = |introduction: &str, url, offset| NextStep {
+        instruction: format!(
+            "{introduction} give every instance this URL, without `migrate_from`:"
+        ),
+        configuration: vec![standalone(url, offset)],
     };
     // A check cannot tell whose record it has found.
-    let next = match args.cut_over || args.roll_back {
-        true => "Next,",
-        false => {
-            "If that was done for another application, stop here and add `migration_id=NAME` to the \
-             new URL.\nOtherwise,"
-        }
+    let next = if args.cut_over || args.roll_back {
+        "Next,"
+    } else {
+        "If that was done for another application, stop here and add `migration_id=NAME` to the new \
+         URL. Otherwise,"
     };
     match tokens {
-        None if args.roll_back => format!("Next, {}", roll_out(old_url, old_offset)),
-        None if args.cut_over => format!("Next, {}", roll_out(new_url, new_offset)),
-        None => format!(
+        None if args.roll_back => roll_out("Next,", old_url, old_offset),
+        None if args.cut_over => roll_out("Next,", new_url, new_offset),
+        None => roll_out(
             "No cut-over is needed for fencing tokens. When every instance has `migrate_from`, run \
-             `lockkit migrate --cut-over` if there are job records to copy, and {}",
-            roll_out(new_url, new_offset)
+             `lockkit migrate --cut-over` if there are job records to copy, and",
+            new_url,
+            new_offset,
         ),
         Some(TokenSource { store: Side::New, offset, .. }) => {
-            format!("The cut-over is recorded. {next} {}", roll_out(new_url, offset))
+            roll_out(&format!("The cut-over is recorded. {next}"), new_url, offset)
         }
         Some(TokenSource { offset, .. }) if offset != old_offset => {
-            format!("The migration is rolled back. {next} {}", roll_out(old_url, offset))
+            roll_out(&format!("The migration is rolled back. {next}"), old_url, offset)
         }
-        Some(_) => format!(
-            "The cut-over has not taken place. Give every instance this configuration, and then run \
-             `lockkit migrate --cut-over`:\n  url = \"{}\"\n  migrate_from = \"{}\"",
-            masked(new_url),
-            masked(old_url)
-        ),
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list =
-            |names: &[&str]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        writeln!(f, "stores               {} to {}; both work", self.old, self.new)?;
-        writeln!(f, "capabilities lost    {}", list(&self.lost))?;
-        writeln!(f, "gained afterwards    {}", list(&self.gained))?;
-        for note in &self.notes {
-            writeln!(f, "note                 {note}")?;
-        }
-        match self.tokens_from.zip(self.fence_offset) {
-            Some((store, offset)) => {
-                writeln!(f, "fencing tokens       the {store} store's, plus {offset}")?;
-            }
-            None => writeln!(f, "fencing tokens       none during the migration")?,
-        }
-        write!(f, "\n{}", self.next_step)
+        Some(_) => NextStep {
+            instruction: "The cut-over has not taken place. Give every instance this \
+                          configuration, and then run `lockkit migrate --cut-over`:"
+                .to_owned(),
+            configuration: vec![
+                format!("url = \"{}\"", masked(new_url)),
+                format!("migrate_from = \"{}\"", masked(old_url)),
+            ],
+        },
     }
 }

@@ -31,8 +31,8 @@ pub(crate) struct ReleaseArgs {
     #[arg(long, value_name = "N", group = "holder")]
     pub(crate) fence: Option<u64>,
 
-    /// Release only the holder with this claim token (`token` in `lockkit inspect`), for lock
-    /// services without fencing tokens.
+    /// Release only the holder with this claim token (see `lockkit inspect`), for stores without
+    /// fencing tokens.
     #[arg(long, value_name = "TOKEN", group = "holder", value_parser = parse_token)]
     pub(crate) token: Option<Token>,
 

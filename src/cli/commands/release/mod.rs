@@ -11,6 +11,7 @@ use self::args::ReleaseArgs;
 use crate::cli::output::exit::{Exit, NOT_HELD};
 use crate::cli::output::stderr;
 use crate::cli::output::stdout::{print, print_json};
+use crate::cli::output::table::{Table, Width};
 use crate::cli::store::key_state::KeyState;
 use crate::cli::store::{self, misplaced};
 
@@ -34,6 +35,7 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Exit> {
         }
         let now = KeyState::fetch(&lock, &key).await?;
         if !before.has_same_holders(&now) {
+            let now = now.describe([], Width::Unlimited);
             let changed = format!("nothing was released, because the holder changed: {now}");
             stderr::print_lines(&changed);
             return Err(Exit::silent(NOT_HELD));
@@ -46,18 +48,22 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Exit> {
     if args.json {
         print_json(&Outcome { before: &before, released })?;
     } else if released {
-        print(released_message(&key, before.holder()))?;
+        let message = released_message(&key, before.holder());
+        print(Table::paragraph(&message).render(Width::of_stdout()))?;
     }
-    match released {
-        true => Ok(Exit::silent(0)),
-        false if args.json => Ok(Exit::silent(NOT_HELD)),
-        false => Err(Exit::new(NOT_HELD, not_released_message(&key, selector, before.holder()))),
+    if released {
+        Ok(Exit::silent(0))
+    } else if args.json {
+        Ok(Exit::silent(NOT_HELD))
+    } else {
+        Err(Exit::new(NOT_HELD, not_released_message(&key, selector, before.holder())))
     }
 }
 
 /// Shows the holder and prompts for confirmation.
 fn confirm(state: &KeyState) -> Result<bool, Exit> {
     let mut err = std::io::stderr();
+    let state = state.describe([], Width::Unlimited);
     let _ = write!(err, "{state}\nForce-release this lock? [y/N] ");
     let mut input = String::new();
     std::io::stdin()

@@ -11,64 +11,19 @@ use crate::{Error, Key, Schedule};
 use clap::{Args, ValueEnum};
 
 use crate::cli::commands::parsers;
-use crate::cli::commands::schedule::ScheduleArgs;
+use crate::cli::commands::schedule::{JOBS, ScheduleArgs};
 use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::stderr;
 use crate::cli::store::args::StoreArgs;
 use crate::cli::store::key_template::{self, TemplateContext};
 use crate::cli::store::misplaced;
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  the command's exit code, 128+n if signal n terminated it, or:
-    0  skipped: see --schedule, --once-per and --on-busy
-   64  usage or configuration error
-   69  the lock service is unavailable (connecting is retried for up to 5 s)
-   70  internal or operating system error
-   75  not acquired: the key is held (see --conflict-exit-code)
-   76  the lock was lost while the command ran, or --max-hold was reached
-   77  permission denied by the lock service or the file system
-  126  the command is not executable
-  127  the command was not found
-  128+n  interrupted by signal n before the command started or, for a job,
-         before a success was recorded";
+const LOCK: &str = "Lock";
+const WAITING: &str = "Waiting";
+const LIMITS: &str = "Time limits";
 
-const DETAILS: &str = "\
-The command:
-  The command's environment contains LOCKKIT_KEY, LOCKKIT_BACKEND and, if the
-  backend supports it, LOCKKIT_FENCE: a fencing token that increases with each
-  grant of the key. A resource that checks the token can reject writes from a
-  stale holder.
-  SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded. The
-  command can read from the terminal, and Ctrl-C also stops a calling script.
-  Ctrl-Z does not suspend the command, because the lock would be lost.
-  As PID 1 of a container, lockkit reaps orphaned processes.
-
-The lock:
-  lockkit renews the lock every TTL/3 and releases it when the command exits.
-  After a normal exit, background processes continue without the lock. After a
-  termination signal, the command's descendants are killed unless they exit
-  within --grace, and only then is the lock released.
-  If renewal fails, the command and its descendants receive SIGTERM, then SIGKILL
-  after --grace, both before the lease expires. They receive SIGKILL immediately
-  if lockkit detects a forced release or is killed, and before the lease expires
-  if lockkit is suspended.
-  These signals do not reach processes that switch to another user, so write
-  `sudo lockkit run`, not `lockkit run ... sudo`. Except on Linux with /proc,
-  they reach only the command's process group.
-
-Scheduled jobs:
-  lockkit run --schedule '0 2 * * *' --tz UTC nightly:report -- ./report.sh
-  runs the latest occurrence on one machine, unless it has succeeded. The command
-  gets its time as LOCKKIT_SCHEDULED_AT. A new schedule skips an occurrence that
-  is more than 5 minutes old. Flags apply as they do with --once-per. A job
-  succeeds if it exits with 0 while the lock is held, unless lockkit received
-  SIGHUP, SIGINT, SIGQUIT or SIGTERM. Otherwise the next attempt runs it.
-  A command that cannot start is a failed attempt.
-  If the success cannot be recorded, lockkit exits with an error.
-  `lockkit jobs` shows the last attempt, and `lockkit forget` deletes the record.
-
-Durations are numbers with units: 500ms, 30s, 5m, 1h 30m.";
+const EXIT_CODES: &str = include_str!("exit_codes.txt").trim_ascii_end();
+const DETAILS: &str = include_str!("details.txt");
 
 /// The action to take if the key is already held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -87,50 +42,58 @@ pub(crate) enum OnBusy {
 #[command(override_usage = "lockkit run [OPTIONS] <KEY> -- <CMD>...\n       \
                             lockkit run [OPTIONS] --key <TEMPLATE> -- <CMD>...\n       \
                             lockkit run [OPTIONS] --any <KEY>... -- <CMD>...")]
-#[command(after_help = EXIT_CODES, after_long_help = format!("{DETAILS}\n\n{EXIT_CODES}"))]
+#[command(after_help = EXIT_CODES, after_long_help = format!("{DETAILS}\n{EXIT_CODES}"))]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
 
-    /// Run the command only if it has not yet succeeded in the current period of this length.
+    /// Build the key from a template, for example `backup:{host}:{date}`.
     ///
-    /// The success is recorded in the lock service. Periods are counted from the job's first
-    /// attempt, and each opens a tenth of a period early to allow for clock skew.
+    /// Placeholders: {host} is the host name, {date} and {hour} the date and hour in UTC, {command}
+    /// the command's file name, {user} the user ID, and {env:NAME} an environment variable. Write
+    /// {{ and }} for literal braces. {date} and {hour} cannot be used for a job. An empty or unset
+    /// placeholder is an error, because machines could otherwise share a key by accident.
     ///
-    /// If the job is already done, lockkit exits with 0. If it is running elsewhere, lockkit stays
-    /// until that run renews its lock or ends, which takes about a TTL at most, and takes over if
-    /// the run has crashed or fails. Otherwise it exits with 0. --wait sets that time instead. With
-    /// --no-wait or --on-busy fail, a job that is running elsewhere gives the conflict exit code, as
-    /// does any other holder of the key.
-    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
-    #[arg(conflicts_with_all = ["min_hold", "release_on_failure", "shared", "permits"])]
+    /// This flag also takes a key that starts with `-`, as in --key=-42.
+    #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
+    #[arg(help_heading = LOCK)]
+    pub(crate) template: Option<String>,
+
+    /// Lock one free key of these, up to 1024. The command gets it as LOCKKIT_KEY.
+    #[arg(long, value_name = "KEY", num_args = 1..)]
+    #[arg(conflicts_with_all = ["key", "template", "once_per", "schedule", "shared", "permits"])]
+    #[arg(help_heading = LOCK)]
+    pub(crate) any: Vec<String>,
+
+    /// Acquire a shared (read) lock, which other --shared holders can hold at the same time.
+    #[arg(long, short, conflicts_with_all = ["permits", "schedule"])]
+    #[arg(help_heading = LOCK)]
+    pub(crate) shared: bool,
+
+    /// Acquire one of N semaphore permits. Waits while the key is held with another N.
+    #[arg(long, value_name = "N", value_parser = parsers::positive_integer)]
     #[arg(conflicts_with = "schedule")]
-    pub(crate) once_per: Option<Duration>,
+    #[arg(help_heading = LOCK)]
+    pub(crate) permits: Option<NonZeroU32>,
 
-    #[command(flatten)]
-    pub(crate) calendar: ScheduleArgs,
+    /// The description of this holder that `lockkit inspect` shows [default: `lockkit run, process
+    /// PID on HOST`].
+    #[arg(long, value_name = "TEXT")]
+    #[arg(help_heading = LOCK)]
+    pub(crate) label: Option<String>,
 
-    /// Skip an occurrence of --schedule that is older than this [default: no limit].
-    #[arg(long, value_name = "DURATION", requires = "schedule")]
-    #[arg(value_parser = parsers::nonzero_duration, conflicts_with = "once_per")]
-    pub(crate) max_delay: Option<Duration>,
-
-    /// The time after which a crashed holder's lock expires [default: 30s, or the URL's `ttl`].
-    ///
-    /// This does not limit the command's run time, because the lock is renewed while it runs.
-    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
-    pub(crate) ttl: Option<Duration>,
-
-    /// How long to wait for the key [default: no limit, or the URL's `timeout`; 0s with
-    /// --once-per].
+    /// How long to wait for the key [default: no limit, or the URL's `timeout`; for a job, see
+    /// `lockkit help run`].
     ///
     /// As in flock, a number without a unit means seconds: 10, 0.5.
     #[arg(long, short, value_name = "DURATION", conflicts_with = "no_wait")]
     #[arg(value_parser = parsers::seconds_or_duration)]
+    #[arg(help_heading = WAITING)]
     pub(crate) wait: Option<Duration>,
 
     /// Exit with 75 immediately if the key is already held.
     #[arg(long, short)]
+    #[arg(help_heading = WAITING)]
     pub(crate) no_wait: bool,
 
     /// The action to take if the key is already held.
@@ -138,77 +101,86 @@ pub(crate) struct RunArgs {
     /// `fail` and `skip` apply immediately, or after the timeout if --wait is given. For a job,
     /// `skip` first checks that a run elsewhere is alive.
     #[arg(long, value_name = "ACTION", value_enum, conflicts_with = "no_wait")]
+    #[arg(help_heading = WAITING)]
     pub(crate) on_busy: Option<OnBusy>,
+
+    /// The exit code to use if the key is already held.
+    ///
+    /// flock exits with 1 in that case, so a script that was written for it needs `-E 1`.
+    #[arg(long, short = 'E', value_name = "N", default_value_t = exit::BUSY)]
+    #[arg(help_heading = WAITING)]
+    pub(crate) conflict_exit_code: u8,
 
     /// While waiting, print the current holder on stderr at this interval [default: once after 1s,
     /// and only on a terminal or with --verbose].
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    #[arg(help_heading = WAITING)]
     pub(crate) heartbeat: Option<Duration>,
 
-    /// Acquire a shared (read) lock, which other --shared holders can hold at the same time.
-    #[arg(long, short, conflicts_with_all = ["permits", "schedule"])]
-    pub(crate) shared: bool,
+    #[command(flatten)]
+    pub(crate) calendar: ScheduleArgs,
 
-    /// Acquire one of N semaphore permits. Waits while the key is held with another N.
-    #[arg(long, value_name = "N", value_parser = parsers::positive_integer)]
-    #[arg(conflicts_with = "schedule")]
-    pub(crate) permits: Option<NonZeroU32>,
+    /// Skip an occurrence of --schedule that is older than this [default: no limit].
+    #[arg(long, value_name = "DURATION", requires = "schedule")]
+    #[arg(value_parser = parsers::nonzero_duration, conflicts_with = "once_per")]
+    #[arg(help_heading = JOBS)]
+    pub(crate) max_delay: Option<Duration>,
 
-    /// Keep the lock for at least this long, even if the command exits earlier [default: 0s].
+    /// Run the command only if it has not yet succeeded in the current period of this length.
     ///
-    /// With --on-busy skip, this keeps a short job from running twice when several machines start
-    /// it at about the same time. The lock service keeps the lock after lockkit exits. If the lock
-    /// is tied to a session or connection, lockkit keeps running instead. For scheduled jobs,
-    /// prefer --schedule or --once-per.
-    #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    /// The success is recorded in the store. Periods are counted from the job's first
+    /// attempt, and each opens a tenth of a period early to allow for clock skew.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    #[arg(conflicts_with_all = ["min_hold", "release_on_failure", "shared", "permits"])]
     #[arg(conflicts_with = "schedule")]
-    pub(crate) min_hold: Option<Duration>,
+    #[arg(help_heading = JOBS)]
+    pub(crate) once_per: Option<Duration>,
 
-    /// Ignore --min-hold if the command fails, cannot start or is interrupted by a signal, so that
-    /// a retry can run at once.
-    #[arg(long, requires = "min_hold", conflicts_with = "schedule")]
-    pub(crate) release_on_failure: bool,
+    /// The time after which a crashed holder's lock expires [default: 30s, or the URL's `ttl`].
+    ///
+    /// This does not limit the command's run time, because the lock is renewed while it runs.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) ttl: Option<Duration>,
 
     /// Stop the command after this long, and exit with 76 [default: no limit].
     ///
     /// The command receives SIGTERM at this time, and SIGKILL after --grace. lockkit releases the
     /// lock once the command and its descendants have exited.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    #[arg(help_heading = LIMITS)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// The time between SIGTERM and SIGKILL when the lease is about to expire, --max-hold is
-    /// reached or descendants outlive an interrupted command [default: TTL/6, at most TTL/3].
+    /// The time between SIGTERM and SIGKILL [default: TTL/6, at most TTL/3].
     ///
-    /// If the lease is about to expire, it is shortened to fit into TTL/3 (TTL/6 on ZooKeeper)
-    /// together with the URL's `stop_margin`.
+    /// It applies when the lease is about to expire, --max-hold is reached or descendants outlive an
+    /// interrupted command. In the first case, it is shortened to fit into TTL/3 (TTL/6 on ZooKeeper)
+    /// together with the URL's `stop_margin`. lockkit warns about that if you have set either.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    #[arg(help_heading = LIMITS)]
     pub(crate) grace: Option<Duration>,
 
-    /// The exit code to use if the key is already held.
-    #[arg(long, short = 'E', value_name = "N", default_value_t = exit::BUSY)]
-    pub(crate) conflict_exit_code: u8,
+    /// Keep the lock for at least this long, even if the command exits earlier [default: 0s].
+    ///
+    /// A process that is still waiting when that time ends runs the command again. With --on-busy
+    /// skip, a short command runs only once when several machines start it at about the same time.
+    ///
+    /// The store keeps the lock after lockkit exits. If the lock
+    /// is tied to a session or connection, lockkit keeps running instead. For scheduled jobs,
+    /// prefer --schedule or --once-per.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    #[arg(conflicts_with = "schedule")]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) min_hold: Option<Duration>,
 
-    /// The description of this holder that `lockkit inspect` shows [default: `lockkit run, process
-    /// PID on HOST`].
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) label: Option<String>,
+    /// Ignore --min-hold if the command fails or is interrupted, so that a retry can run at once.
+    #[arg(long, requires = "min_hold", conflicts_with = "schedule")]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) release_on_failure: bool,
 
     /// Report each step on stderr, including why the command was skipped.
     #[arg(long)]
     pub(crate) verbose: bool,
-
-    /// Build the key from a template, for example `backup:{host}:{date}`.
-    ///
-    /// Placeholders: {host} is the host name, {date} and {hour} the date and hour in UTC, {command}
-    /// the command's file name, {user} the user ID, and {env:NAME} an environment variable. Write
-    /// {{ and }} for literal braces. {date} and {hour} cannot be used for a job.
-    #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
-    pub(crate) template: Option<String>,
-
-    /// Lock one free key of these, up to 1024. The command gets it as LOCKKIT_KEY.
-    #[arg(long, value_name = "KEY", num_args = 1..)]
-    #[arg(conflicts_with_all = ["key", "template", "once_per", "schedule", "shared", "permits"])]
-    pub(crate) any: Vec<String>,
 
     /// The key to lock: 1 to 512 bytes of UTF-8, by convention `domain:lock:id`.
     #[arg(required_unless_present_any = ["template", "any"])]

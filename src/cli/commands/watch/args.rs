@@ -11,7 +11,7 @@ use crate::cli::store::args::StoreArgs;
 /// Show the holder of a key whenever it changes.
 ///
 /// lockkit polls until it is interrupted, so it misses a holder that acquires and releases between
-/// two polls. It does not join the wait queue. If the lock service becomes unavailable, lockkit
+/// two polls. It does not join the wait queue. If the store becomes unavailable, lockkit
 /// reports the outage and keeps polling.
 #[derive(Debug, Args)]
 #[command(override_usage = "lockkit watch [OPTIONS] <KEY>")]

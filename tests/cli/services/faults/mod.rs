@@ -90,8 +90,10 @@ impl Run {
         assert_eq!(trial["result"], "not_tested", "{trial}");
         assert!(trial["reason"].as_str().unwrap().contains(reason), "{trial}");
         assert!(trial["two_holders_ms"].is_null(), "an untested fault has results: {trial}");
-        let unwrapped = self.output.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(unwrapped.contains(trial["reason"].as_str().unwrap()), "{}", self.output.stdout);
+        // The summary omits a fault that does not apply, which only the full report explains.
+        let [summary, _, _, markdown, _] = &self.texts[..] else { panic!("a report is missing") };
+        let text = if trial["not_applicable"] == true { markdown } else { summary };
+        assert!(text.contains(trial["reason"].as_str().unwrap()), "{text}");
     }
 
     #[track_caller]

@@ -23,7 +23,7 @@ const EXAMINATIONS: u32 = 3;
 /// The checks whose results depend on timing or on a server's momentary health.
 const TRANSIENT: [&str; 6] = ["answer", "clock", "leader", "lock", "server", "wake-up"];
 
-/// A lock service as it was before the workloads. No text contains an address or a password.
+/// A store as it was before the workloads. No text contains an address or a password.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Deployment {
     pub(super) servers: Vec<Server>,
@@ -164,8 +164,8 @@ impl Inspection {
         let warnings = warnings(examination, &redactor);
         let checks = Some(checks_made(examination));
         let failures = failures(&examination.findings, &redactor);
-        let Verdict { reason, remedy, obstacles, .. } = &mut verdict;
-        for text in std::iter::once(reason).chain(remedy).chain(obstacles) {
+        let Verdict { reason, remedy, obstacles, headline, .. } = &mut verdict;
+        for text in std::iter::once(reason).chain(remedy).chain(obstacles).chain(headline) {
             *text = redactor.apply(text);
         }
         Self { deployment: Deployment { servers, warnings, checks, failures }, verdict, redactor }

@@ -13,7 +13,7 @@ const ADDRESS: &str = "[address]";
 /// A shorter password is replaced only as a whole word, because it also occurs in other words.
 const MIN_EMBEDDED_SECRET_LEN: usize = 6;
 
-/// Replaces the known servers of one lock service by their numbers, its passwords by `***`, and
+/// Replaces the known servers of one store by their numbers, its passwords by `***`, and
 /// any other address, URL or absolute path by `[address]`.
 pub(super) struct Redactor {
     /// Pairs of a text and its replacement.

@@ -1,4 +1,4 @@
-//! Injects faults while holder processes contend for one key, one fault and one service at a time.
+//! Injects faults while holder processes contend for one key, one fault and one store at a time.
 //!
 //! After a signal, the current trial still ends its holders and releases its key, and the reports
 //! are still written.
@@ -32,7 +32,7 @@ const DEFAULT_TTL: Duration = Duration::from_secs(3);
 /// On a busy machine, a fault can miss the hold that it was aimed at.
 const BUILT_IN_RETRIES: u32 = 1;
 
-/// Each fault, with each service that it can happen to.
+/// Each fault, with each store that it can happen to.
 fn trials<'a>(
     faults: &'a [Fault],
     candidates: &'a [Candidate],
@@ -58,7 +58,7 @@ pub(super) fn announce(args: &CompareArgs, faults: &[Fault], candidates: &[Candi
     stderr::print(format!("the faults follow the workloads and take about {total}{commands}"));
 }
 
-/// Adds one trial per fault to each service of `report`. After a signal, the remaining trials are
+/// Adds one trial per fault to each store of `report`. After a signal, the remaining trials are
 /// not tested, and the result is the signal's exit status.
 pub(super) async fn run(
     args: &CompareArgs,

@@ -28,7 +28,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// instead of a random one.
 const FIXED_KEY: &str = "measure:faults";
 
-/// A lock service, with what its trials share.
+/// A store, with what its trials share.
 pub(super) struct Subject<'a> {
     pub(super) candidate: &'a Candidate,
     key: String,

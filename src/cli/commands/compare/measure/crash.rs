@@ -13,7 +13,7 @@ use crate::cli::output::exit::{self, Exit};
 use crate::cli::store::LockClient;
 use crate::cli::store::key_state::millis;
 
-/// The number of holders to kill on each lock service.
+/// The number of holders to kill on each store.
 const HOLDERS: usize = 3;
 
 /// The lower bound on the TTL. It applies even if the backend allows a shorter TTL, so that
@@ -23,7 +23,7 @@ const MIN_TTL: Duration = Duration::from_secs(2);
 /// How long a holder may take to acquire its lock.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Tests all services concurrently. They mostly wait for leases to expire, so they do not
+/// Tests all stores concurrently. They mostly wait for leases to expire, so they do not
 /// interfere.
 pub(super) async fn run(candidates: &[Candidate]) -> Result<Vec<Crashes>, Exit> {
     let mut trials = JoinSet::new();

@@ -1,4 +1,4 @@
-//! Runs the workloads, most of them in short rounds. The lock services take turns, so that
+//! Runs the workloads, most of them in short rounds. The stores take turns, so that
 //! background load affects them equally.
 //!
 //! The cost of a cycle is relative to the store's raw commands, and the report has its median over
@@ -44,7 +44,7 @@ const ROUND_DURATION: Duration = Duration::from_millis(100);
 /// With fewer rounds, the standard error of the median is unreliable.
 const MIN_ROUNDS: u32 = 7;
 
-/// The accumulated measurements of one lock service.
+/// The accumulated measurements of one store.
 #[derive(Default)]
 struct Measurements {
     uncontended: Series,

@@ -1,5 +1,5 @@
-//! Formats the report for reading. [`sections`] builds the content once, and [`text`], [`markdown`]
-//! and [`html`] lay it out.
+//! Formats the report for reading. [`sections`] builds the content once. [`markdown`] and [`html`] lay
+//! out all of it, and [`text`] its summary.
 
 mod content;
 pub(super) mod html;
@@ -12,10 +12,11 @@ mod timeline;
 pub(super) use self::content::sections;
 use super::args::WorkloadKind;
 use crate::cli::output::escaped;
+use crate::cli::output::time::format_micros;
 
-const TITLE: &str = "Lock services compared";
+const TITLE: &str = "Stores compared";
 
-/// A part of the report. Every format shows the non-empty fields in this order.
+/// A part of the report. Its non-empty fields are shown in this order.
 #[derive(Default)]
 pub(super) struct Section {
     title: String,
@@ -30,7 +31,7 @@ pub(super) struct Section {
     notes: Vec<(String, String)>,
     /// Only HTML has figures.
     figure: Option<Figure>,
-    /// Whether HTML shows it unfolded.
+    /// Whether it is part of the summary, which HTML shows unfolded.
     is_headline: bool,
 }
 
@@ -105,16 +106,6 @@ fn code_spans(text: &str) -> Vec<(bool, &str)> {
     let parts: Vec<_> = [false, true].into_iter().cycle().zip(text.split('`')).collect();
     let is_regular = parts.len() % 2 == 1 && !text.contains("``");
     if is_regular { parts } else { vec![(false, text)] }
-}
-
-/// Formats microseconds with a suitable unit and about three digits.
-fn format_micros(micros: f64) -> String {
-    match micros {
-        ..1e3 => format!("{micros:.0} µs"),
-        ..1e4 => format!("{:.1} ms", micros / 1e3),
-        ..1e6 => format!("{:.0} ms", micros / 1e3),
-        _ => format!("{:.1} s", micros / 1e6),
-    }
 }
 
 fn format_millis(millis: u64) -> String {

@@ -7,6 +7,8 @@ use crate::cli::commands::compare::fault_report::{Hold, Observed, Outcome, Timel
 use crate::cli::commands::compare::report::{
     FlashSaleResults, GOLDEN, HotKeyResults, Report, Violations,
 };
+use crate::cli::commands::doctor::{Rating, Verdict};
+use crate::cli::output::table::Width;
 
 fn golden() -> Report {
     serde_json::from_str(GOLDEN).unwrap()
@@ -28,9 +30,13 @@ fn with_hot_key(faults: Violations) -> Report {
     report
 }
 
-fn pages(report: &Report, comparisons: &[Comparison]) -> [String; 3] {
+fn pages(report: &Report, comparisons: &[Comparison]) -> [String; 2] {
     let sections = sections(report, comparisons, &[], &[], 0.25);
-    [text::page(&sections), markdown::page(&sections), html::page(report, &sections)]
+    [markdown::page(&sections), html::page(report, &sections)]
+}
+
+fn summary(report: &Report) -> String {
+    text::summary(&sections(report, &[], &[], &[], 0.25), Width::Columns(80))
 }
 
 /// Asserts that every page contains `parts` in this order, ignoring line wrapping.
@@ -52,13 +58,13 @@ fn the_summary_comes_first() {
         "sqlite (CP)",
         "none in 1085",
         "no faults",
-        "2.0 s",
         "4151/s",
         "3397/s",
         "1.7 ms",
-        "Safety",
+        "2.0 s",
     ];
-    assert_in_order(&pages(&golden(), &[]), &parts);
+    assert_in_order(&[summary(&golden())], &parts);
+    assert_in_order(&pages(&golden(), &[]), &[&parts[..], &["Safety without faults"]].concat());
 }
 
 #[test]
@@ -110,7 +116,7 @@ fn a_violation_is_summarized_and_highlighted() {
     report.services[0].workloads.contended.as_mut().unwrap().faults.two_holders = 2;
     let pages = pages(&report, &[]);
     assert_in_order(&pages, &["SAFETY VIOLATION on sqlite", "2 in 1085 grants"]);
-    let [_, markdown, html] = pages;
+    let [markdown, html] = pages;
     assert!(markdown.contains("| **2 in 1085 grants"), "{markdown}");
     assert!(html.contains(r#"<td class="alert">2 in 1085 grants"#), "{html}");
 }
@@ -168,7 +174,7 @@ fn every_column_is_explained() {
     let sections = sections(&report, &comparisons, &[], &[], 0.25);
     let faults = sections.iter().find(|section| section.title == "Faults").unwrap();
     for section in &sections {
-        let mut explained = vec!["service", "workload"];
+        let mut explained = vec!["store", "workload"];
         let notes = if section.title.starts_with("Fault: ") { faults } else { section };
         explained.extend(notes.notes.iter().flat_map(|(terms, _)| terms.split(", ")));
         for column in &section.columns {
@@ -182,15 +188,18 @@ fn every_column_is_explained() {
 }
 
 #[test]
-fn the_longest_capability_values_fit_in_100_columns() {
-    let mut report = golden();
-    let service = &mut report.services[0];
-    service.name = "postgres?strategy=for-update".to_owned();
-    service.capabilities.lease = "connection".to_owned();
-    service.capabilities.fence = "unless a clock steps back".to_owned();
-    service.capabilities.failover = Some("safe if synchronous".to_owned());
-    let [text, ..] = pages(&report, &[]);
-    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+fn the_summary_of_two_stores_fits_on_one_screen() {
+    let mut report = with_hot_key(Violations::default());
+    report.services.extend(with_hot_key(Violations::default()).services);
+    report.services[0].name = "postgres".to_owned();
+    for service in &mut report.services {
+        let reason = "the backend favours mutual exclusion (CP), and no check found a risk to it";
+        service.verdict = Some(Verdict::plain(Rating::Correctness, reason));
+        service.injected_faults = vec![tested("pause", |_| {}), tested("partition", |_| {})];
+    }
+    let text = summary(&report);
+    assert!(text.lines().count() <= 22, "{text}");
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
 }
 
 #[test]
@@ -205,8 +214,8 @@ fn the_contended_cost_appears_only_against_a_baseline() {
 fn a_less_safe_service_is_not_reported_as_free_of_regressions() {
     let report = golden();
     let comparisons = compare_reports(&report, &report).unwrap();
-    let text =
-        text::page(&sections(&report, &comparisons, &["sqlite: worse".to_owned()], &[], 0.25));
+    let sections = sections(&report, &comparisons, &["sqlite: worse".to_owned()], &[], 0.25);
+    let text = text::summary(&sections, Width::Unlimited);
     assert!(text.contains("LESS SAFE than the baseline: sqlite: worse."), "{text}");
     assert!(!text.contains("No regression"), "{text}");
 }
@@ -233,9 +242,9 @@ fn with_faults(trials: Vec<Trial>) -> Report {
     report
 }
 
-/// Returns the Markdown rows of the service: that of the summary, then one for each fault.
+/// Returns the Markdown rows of the store: those of the summary and its speed, then one for each fault.
 fn rows(trials: Vec<Trial>) -> Vec<String> {
-    let [_, markdown, _] = pages(&with_faults(trials), &[]);
+    let [markdown, _] = pages(&with_faults(trials), &[]);
     markdown.lines().filter_map(|line| Some(line.strip_prefix("| sqlite ")?.to_owned())).collect()
 }
 
@@ -254,12 +263,13 @@ fn the_summary_names_the_fault_behind_each_result() {
     ]);
     let expected = [
         "(CP) | **1.2 s in failover (declared)** | **3 of 5 accepted in failover** \
-         | **1 of 3 not tested** | 5.0 s in failover | 4151/s | 3397/s |",
+         | **1 of 3 not tested** | 5.0 s in failover |",
+        "(CP) | 4151/s | 3397/s | 1.7 ms | 2.0 s |",
         "| 3.0 s | none | 2 of 2 rejected | - | 3.1 s | 0 | 7 ms |",
         "| 3.0 s | **1.2 s (declared)** | **3 of 3 accepted** | **no** | 5.0 s | 4 | 7 ms |",
         "| - | **not tested** | - | - | - | - | - |",
     ];
-    assert_eq!(rows[..4], expected);
+    assert_eq!(rows[..5], expected);
 }
 
 #[test]
@@ -280,10 +290,9 @@ fn a_fault_that_cannot_happen_is_not_a_gap() {
 #[test]
 fn faults_that_were_not_tested_are_not_reported_as_survived() {
     let trials = vec![not_tested("reset", "no connections")];
-    assert_eq!(
-        rows(trials.clone())[0],
-        "(CP) | not tested | **1 of 1 not tested** | 4151/s | 3397/s |"
-    );
+    assert_eq!(rows(trials.clone())[0], "(CP) | not tested | **1 of 1 not tested** |");
+    let text = summary(&with_faults(trials.clone()));
+    assert!(text.contains("Not tested on sqlite: reset (no connections)."), "{text}");
     let pages = pages(&with_faults(trials), &[]);
     assert_in_order(&pages, &["Fault: reset", "not tested: no connections"]);
     assert!(pages.iter().all(|page| !page.contains("<svg") && !page.contains("none in")));
@@ -314,11 +323,16 @@ fn a_violation_or_missing_recovery_under_a_fault_is_summarized() {
         tested("kill", |seen| (seen.two_holders_ms, seen.violation) = (5, true)),
         tested("stop", |seen| (seen.recovery_ms, seen.caveat) = (None, Some("exit 3".into()))),
     ];
-    let summary = &rows(trials.clone())[0];
-    assert!(summary.contains("**VIOLATION: 5 ms in kill**"), "{summary}");
-    assert!(summary.contains("**no recovery from stop**"), "{summary}");
+    let row = &rows(trials.clone())[0];
+    assert!(row.contains("**VIOLATION: 5 ms in kill**"), "{row}");
+    assert!(row.contains("**no recovery from stop**"), "{row}");
     let parts = ["SAFETY VIOLATION on sqlite", "VIOLATION", "may not have happened: exit 3"];
-    assert_in_order(&pages(&with_faults(trials), &[]), &parts);
+    let report = with_faults(trials);
+    assert_in_order(&pages(&report, &[]), &parts);
+    assert_in_order(
+        &[summary(&report)],
+        &["SAFETY VIOLATION", "stop may not have happened: exit 3"],
+    );
 }
 
 #[test]
@@ -369,10 +383,10 @@ fn names_and_the_texts_of_servers_are_escaped() {
     report.services[0].name = hostile.to_owned();
     report.services[0].deployment = Some(deployment("\u{1b}\n<b> [x](y) **z"));
     let pages = pages(&report, &[]);
-    for page in &pages {
+    for page in pages.iter().chain([&summary(&report)]) {
         assert!(!page.contains(['\u{1b}', '\u{202e}']) && !page.contains("\n<b>"), "{page}");
     }
-    let [_, markdown, html] = pages;
+    let [markdown, html] = pages;
     assert!(markdown.contains(r#"\<b\>"a\|b" \\\<i\> \[x\](y) \*\*z \`"#), "{markdown}");
     for markup in ["<b>", "<i>", "[x]", "**z", "a|b"] {
         assert!(!markdown.contains(markup), "{markup}: {markdown}");

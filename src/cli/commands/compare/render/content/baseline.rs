@@ -50,7 +50,7 @@ pub(super) fn costs(comparisons: &[Comparison], limit: f64) -> Option<Section> {
     });
     (!comparisons.is_empty()).then(|| Section {
         title: format!("Against the baseline: limit {:+.0} %", limit * 100.0),
-        columns: vec!["service", "workload", "old cost", "new cost", "change", "noise", "result"],
+        columns: vec!["store", "workload", "old cost", "new cost", "change", "noise", "result"],
         rows: rows.collect(),
         notes: owned(&[
             ("old cost, new cost", "the duration of a cycle divided by that of the store's raw lock and unlock commands. \

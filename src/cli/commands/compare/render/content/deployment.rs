@@ -1,4 +1,4 @@
-//! What was measured: the settings of the run, and each service's servers and warnings.
+//! What was measured: the settings of the run, and each store's servers and warnings.
 
 use crate::cli::commands::compare::deployment::{Deployment, Server};
 use crate::cli::commands::compare::render::{Section, Text, format_micros};

@@ -30,7 +30,8 @@ pub(in crate::cli::commands::compare) fn sections(
     let verdicts = baseline::verdicts(comparisons, less_safe, failures, limit);
     let opening = [
         verdict::section(report),
-        Some(summary::section(report, verdicts)),
+        Some(summary::safety(report, verdicts)),
+        Some(summary::speed(report)),
         baseline::costs(comparisons, limit),
         Some(deployment::section(report)),
     ];
@@ -67,7 +68,7 @@ fn capabilities(title: &str, fields: &[Field], report: &Report) -> Option<Sectio
     })
 }
 
-/// Builds a table with one row per service. Returns `None` if no service has `cells`.
+/// Builds a table with one row per store. Returns `None` if no store has `cells`.
 fn table(
     title: &str,
     columns: &[&'static str],
@@ -80,7 +81,7 @@ fn table(
     let rows: Vec<_> = report.services.iter().filter_map(row).collect();
     (!rows.is_empty()).then(|| Section {
         title: title.to_owned(),
-        columns: [&["service"], columns].concat(),
+        columns: [&["store"], columns].concat(),
         rows,
         notes: owned(notes),
         ..Section::default()

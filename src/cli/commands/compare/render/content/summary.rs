@@ -1,19 +1,21 @@
-//! The table of safety, availability and speed side by side.
+//! The tables that show the safety and the speed of all stores side by side.
+
+use std::collections::BTreeMap;
 
 use super::faults::stale_writes;
 use super::{Note, counted, or_dash, owned, workloads};
-use crate::cli::commands::compare::fault_report::{Effect, Observed};
+use crate::cli::commands::compare::fault_report::{Effect, Observed, Outcome};
 use crate::cli::commands::compare::render::{Section, Text, Tone, format_micros, format_millis};
-use crate::cli::commands::compare::report::{Cycles, Report, Service};
+use crate::cli::commands::compare::report::{Report, Service};
 use crate::cli::commands::doctor::Rating;
 
-/// A column's name and explanation, and its cell for a service if that was measured.
+/// A column's name and explanation, and its cell for a store if that was measured.
 type Column = (Note, fn(&Service) -> Option<Text>);
 
-const SERVICE: Note =
-    ("service", "the backend declares that it favours availability (AP) or mutual exclusion (CP)");
+const STORE: Note =
+    ("store", "the backend declares that it favours availability (AP) or mutual exclusion (CP)");
 
-const COLUMNS: [Column; 8] = [
+const SAFETY: [Column; 4] = [
     (
         (
             "two holders",
@@ -34,7 +36,7 @@ const COLUMNS: [Column; 8] = [
         (
             "faults",
             "a fault that was not tested, had no visible effect, or is inconclusive because its \
-             outage outlasted the TTL, does not show that the service is safe",
+             outage outlasted the TTL, does not show that the store is safe",
         ),
         |service| Some(coverage(service)),
     ),
@@ -45,51 +47,88 @@ const COLUMNS: [Column; 8] = [
         ),
         longest_gap,
     ),
+];
+
+const SPEED: [Column; 6] = [
+    (
+        ("uncontended", "acquire-and-release cycles per second, with a key for each task"),
+        |service| Some(rate(service.workloads.uncontended.as_ref()?.per_second)),
+    ),
+    (("contended", "cycles per second, with one key for all tasks"), |service| {
+        Some(rate(service.workloads.contended.as_ref()?.per_second))
+    }),
+    (("hot key", "the same, if each task holds the key for a while"), |service| {
+        Some(rate(service.workloads.hot_key.as_ref()?.per_second))
+    }),
+    (
+        ("flash sale", "grants per second, while more requests arrive than the key can serve"),
+        |service| Some(rate(service.workloads.flash_sale.as_ref()?.per_second)),
+    ),
+    (("hand-over", "the median time from a release to the next grant"), |service| {
+        Some(format_micros(service.workloads.handover.as_ref()?.time_us.p50).into())
+    }),
     (("crash recovery", "the median time from killing a holder to the next grant"), |service| {
-        if has_faults(service) {
-            return None;
-        }
         let crashes = service.workloads.crash.as_ref()?;
         Some(format_millis(workloads::median_recovery(crashes)?).into())
     }),
-    (
-        ("uncontended", "acquire-and-release cycles per second, with a key for each task"),
-        |service| service.workloads.uncontended.as_ref().map(rate),
-    ),
-    (("contended", "cycles per second, with one key for all tasks"), |service| {
-        service.workloads.contended.as_ref().map(rate)
-    }),
-    (("hand-over", "the median time from a release to the next grant"), |service| {
-        let workloads = &service.workloads;
-        // With faults, the table has room for only two speed columns.
-        if has_faults(service) && workloads.uncontended.is_some() && workloads.contended.is_some() {
-            return None;
-        }
-        Some(format_micros(workloads.handover.as_ref()?.time_us.p50).into())
-    }),
 ];
 
-pub(super) fn section(report: &Report, baseline_verdicts: Vec<Text>) -> Section {
+pub(super) fn safety(report: &Report, baseline_verdicts: Vec<Text>) -> Section {
+    let mut paragraphs = vec![verdict(report)];
+    paragraphs.extend(baseline_verdicts);
+    paragraphs.extend(failover_risks(report));
+    paragraphs.extend(report.services.iter().flat_map(untested_faults));
+    paragraphs.extend(report.services.iter().flat_map(doubtful_faults));
+    Section { paragraphs, prose: true, ..section("Summary", &SAFETY, report) }
+}
+
+pub(super) fn speed(report: &Report) -> Section {
+    section("Speed", &SPEED, report)
+}
+
+/// Builds a table of the `columns` that were measured.
+fn section(title: &str, columns: &[Column], report: &Report) -> Section {
     let is_measured = |(_, cell): &&Column| report.services.iter().any(|s| cell(s).is_some());
-    let columns: Vec<_> = COLUMNS.iter().filter(is_measured).collect();
+    let columns: Vec<_> = columns.iter().filter(is_measured).collect();
     let row = |service: &Service| {
         let name = format!("{} ({})", service.name, service.capabilities.consistency);
         let cells = columns.iter().map(|(_, cell)| cell(service).unwrap_or_else(|| or_dash(None)));
         [name.into()].into_iter().chain(cells).collect()
     };
-    let notes: Vec<_> =
-        [SERVICE].into_iter().chain(columns.iter().map(|(note, _)| *note)).collect();
-    let paragraphs = [verdict(report)].into_iter().chain(baseline_verdicts);
+    let notes: Vec<_> = [STORE].into_iter().chain(columns.iter().map(|(note, _)| *note)).collect();
     Section {
-        title: "Summary".to_owned(),
-        paragraphs: paragraphs.chain(failover_risks(report)).collect(),
+        title: title.to_owned(),
         columns: notes.iter().map(|(name, _)| *name).collect(),
         rows: report.services.iter().map(row).collect(),
         notes: owned(&notes),
-        prose: true,
         is_headline: true,
         ..Section::default()
     }
+}
+
+/// Returns a sentence for each reason why faults were not tested.
+fn untested_faults(service: &Service) -> Vec<Text> {
+    let mut faults_by_reason = BTreeMap::<&str, Vec<&str>>::new();
+    for trial in service.injected_faults.iter().filter(|trial| !trial.not_applicable) {
+        if let Outcome::NotTested { reason } = &trial.outcome {
+            faults_by_reason.entry(reason).or_default().push(&trial.fault);
+        }
+    }
+    let sentence = |(reason, faults): (&str, Vec<&str>)| {
+        Text::caution(format!("Not tested on {}: {} ({reason}).", service.name, faults.join(", ")))
+    };
+    faults_by_reason.into_iter().map(sentence).collect()
+}
+
+/// Returns a sentence for each tested fault that may not have happened.
+fn doubtful_faults(service: &Service) -> impl Iterator<Item = Text> {
+    service.tested_faults().filter_map(|(fault, observed)| {
+        let caveat = observed.caveat.as_ref()?;
+        Some(Text::caution(format!(
+            "On {}, {fault} may not have happened: {caveat}.",
+            service.name
+        )))
+    })
 }
 
 fn names(report: &Report, select: impl Fn(&Service) -> bool) -> String {
@@ -233,6 +272,6 @@ fn longest_gap(service: &Service) -> Option<Text> {
     Some(format!("{} in {fault}", format_millis(worst.longest_gap_ms)).into())
 }
 
-fn rate(cycles: &Cycles) -> Text {
-    format!("{:.0}/s", cycles.per_second).into()
+fn rate(per_second: f64) -> Text {
+    format!("{per_second:.0}/s").into()
 }

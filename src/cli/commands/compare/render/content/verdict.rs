@@ -1,6 +1,6 @@
-//! The opening table: what each service can be relied on for.
+//! The opening table: what each store can be relied on for.
 
-use super::{or_dash, table};
+use super::table;
 use crate::cli::commands::compare::render::{Section, Text};
 use crate::cli::commands::compare::report::Report;
 use crate::cli::commands::doctor::Rating;
@@ -13,10 +13,9 @@ pub(super) fn section(report: &Report) -> Option<Section> {
              With \"efficiency only\", a fault can admit two, so the lock can only avoid duplicate \
              work. \"unknown\" means that a check could not be made",
         ),
-        ("reason", "the main cause and its remedy, followed by any other obstacles"),
-        ("speed", "uncontended cycles per second"),
+        ("reason", "the most important cause"),
     ];
-    let section = table("Verdict", &notes.map(|(name, _)| name), &notes, report, |service| {
+    let mut section = table("Verdict", &notes.map(|(name, _)| name), &notes, report, |service| {
         let verdict = service.verdict.as_ref()?;
         let rating = verdict.rating.to_string();
         let rating = match verdict.rating {
@@ -24,9 +23,15 @@ pub(super) fn section(report: &Report) -> Option<Section> {
             Rating::Unsafe => Text::alert(rating),
             Rating::EfficiencyOnly | Rating::Unknown => Text::caution(rating),
         };
-        let cycles = service.workloads.uncontended.as_ref();
-        let speed = or_dash(cycles.map(|cycles| format!("{:.0}/s", cycles.per_second)));
-        Some(vec![rating, verdict.explanation().into(), speed])
+        Some(vec![rating, verdict.sentence().into()])
     })?;
+
+    for service in &report.services {
+        if let Some(verdict) = &service.verdict
+            && verdict.explanation() != verdict.sentence()
+        {
+            section.notes.push((service.name.clone(), verdict.explanation()));
+        }
+    }
     Some(Section { prose: true, is_headline: true, ..section })
 }
