@@ -35,6 +35,9 @@ fi
         --cfg lockkit_no_key_display "$@"
 done
 
+say "the benchmark against other libraries, which has a workspace of its own"
+cargo check --quiet --manifest-path benches/peers/Cargo.toml
+
 say "an application with each crypto provider"
 cargo test --locked --workspace --test integration -- --ignored crypto_providers::
 

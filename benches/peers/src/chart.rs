@@ -1,6 +1,8 @@
-//! Draws throughput against the number of tasks, as an SVG image.
+//! Draws the results as SVG images.
 
 use std::fmt::Write;
+
+use lockkit_measure::FlashSale;
 
 use crate::table::Record;
 use crate::work::{SCALING, WORKLOADS};
@@ -26,7 +28,8 @@ fn rates(candidate: &Candidate) -> Option<Vec<f64>> {
     candidate.records[SCALING].iter().map(Record::median_rate).collect()
 }
 
-/// Returns `None` if no peer of `group` ran the `scaling` workloads.
+/// Draws throughput against the number of tasks. Returns `None` if no peer of `group` ran the
+/// `scaling` workloads.
 pub fn scaling(group: &Group) -> Option<String> {
     let line = |(name, colour): (&'static str, &'static str)| {
         let candidate = group.candidates.iter().find(|each| each.peer.name == name)?;
@@ -77,4 +80,42 @@ pub fn scaling(group: &Group) -> Option<String> {
         );
     }
     Some(svg + "</svg>\n")
+}
+
+/// Draws a bar for each library in the flash sale, with its median rate on one instance.
+pub fn flash_sale(groups: &[Group]) -> String {
+    const BAR_LEFT: f64 = 250.0;
+    const BAR_WIDTH: f64 = 360.0;
+    const ROW_HEIGHT: f64 = 28.0;
+
+    let mut bars = Vec::new();
+    for group in groups {
+        let store = group.title.split(' ').next().unwrap_or_default();
+        for Candidate { peer, sales: [one_instance, _], .. } in &group.candidates {
+            bars.extend(one_instance.median_rate().map(|rate| (store, peer.name, rate)));
+        }
+    }
+    let highest = bars.iter().map(|(.., rate)| *rate).fold(1.0, f64::max);
+    let height = TOP + ROW_HEIGHT * bars.len() as f64;
+
+    let mut svg = format!(
+        r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 660 {height}" font-family="sans-serif" font-size="13">
+<rect width="660" height="{height}" fill="#fff"/>
+<text x="12" y="24" font-size="15">Grants per second of one key, with {} requests per second</text>
+"##,
+        FlashSale::default().rate
+    );
+    for (index, (store, name, rate)) in bars.into_iter().enumerate() {
+        let top = TOP - 10.0 + ROW_HEIGHT * index as f64;
+        let baseline = top + 15.0;
+        let width = BAR_WIDTH * rate / highest;
+        let colour = if name == "lockkit" { "#0b62d6" } else { "#767676" };
+        let _ = writeln!(
+            svg,
+            r#"<text x="12" y="{baseline}">{store}</text><text x="110" y="{baseline}">{name}</text>
+<rect x="{BAR_LEFT}" y="{top}" width="{width:.0}" height="20" fill="{colour}"/><text x="{:.0}" y="{baseline}">{rate:.0}</text>"#,
+            BAR_LEFT + width + 6.0
+        );
+    }
+    svg + "</svg>\n"
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_measure::{ExclusionChecker, Faults};
+use lockkit_measure::{ExclusionChecker, Violations};
 
 use crate::process::{Peer, Process};
 use crate::work::{LockEvent, Sample, Work};
@@ -26,7 +26,7 @@ pub struct Trial {
     /// Whether the holder's release reported that the lock was lost.
     pub loss_reported: bool,
     pub fenced: bool,
-    pub faults: Faults,
+    pub faults: Violations,
 }
 
 /// Starts the holder and the waiter of a [`trial`].

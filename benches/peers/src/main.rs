@@ -29,7 +29,9 @@ use work::{WORKLOAD_NAMES, WORKLOADS, Work, Workload};
 /// The TTL in the workloads without faults.
 const TTL: Duration = Duration::from_secs(30);
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/throughput.svg");
+const SCALING_CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/throughput.svg");
+const SALE_CHART: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/flash-sale.svg");
 
 /// Limits the flash sale to one short round.
 const SHORT_FLAG: &str = "--short";
@@ -117,9 +119,14 @@ async fn main() -> ExitCode {
         run_on_loopback(&mut groups, &workloads).await;
     }
     if workloads.contains(&flash_sale::NAME) {
-        let plan = if args.contains(&SHORT_FLAG) { Plan::SHORT } else { Plan::FULL };
+        let is_short = args.contains(&SHORT_FLAG);
+        let plan = if is_short { Plan::SHORT } else { Plan::FULL };
         flash_sale::run(&mut groups, &plan).await;
         print!("{}", table::flash_sale(&groups));
+        if !is_short && groups.len() == STORES.len() {
+            std::fs::write(SALE_CHART, chart::flash_sale(&groups))
+                .expect("failed to write the chart");
+        }
     }
 
     let mut exit = ExitCode::SUCCESS;
@@ -138,7 +145,7 @@ async fn run_on_loopback(groups: &mut [Group], workloads: &[&str]) {
     run_rounds(processes, workloads).await;
     print!("{}{}", table::one_client(groups), table::separate_clients(groups));
     if let Some(svg) = groups.iter().find_map(chart::scaling) {
-        std::fs::write(CHART, svg).expect("failed to write the chart");
+        std::fs::write(SCALING_CHART, svg).expect("failed to write the chart");
     }
 
     if workloads.contains(&"faults") {

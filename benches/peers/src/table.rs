@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use lockkit_measure::{Faults, Histogram, Median, fairness};
+use lockkit_measure::{Histogram, Median, Violations, fairness};
 
 use crate::work::Sample;
 use crate::{Candidate, Group};
@@ -29,7 +29,7 @@ pub struct Record {
     waits: Histogram<u64>,
     timeouts: usize,
     failed: usize,
-    faults: Faults,
+    faults: Violations,
 }
 
 impl Default for Record {
@@ -43,7 +43,7 @@ impl Default for Record {
             waits: Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds"),
             timeouts: 0,
             failed: 0,
-            faults: Faults::default(),
+            faults: Violations::default(),
         }
     }
 }
@@ -51,7 +51,7 @@ impl Default for Record {
 impl Record {
     /// Adds one round. For a warm-up round (`measured` is false), only safety violations count.
     pub fn add(&mut self, sample: Sample, measured: bool) {
-        self.faults += Faults { overlaps: sample.overlaps, disorders: sample.disorders };
+        self.faults += Violations { overlaps: sample.overlaps, disorders: sample.disorders };
         if measured {
             self.rates.push(sample.cycles as f64 / sample.seconds);
             self.fairness.extend(fairness(&sample.shares));
@@ -205,7 +205,7 @@ pub fn faults(groups: &[Group]) -> String {
             .filter(|long| long.overlap_after.is_some())
             .map(|long| if long.loss_reported { "on release" } else { "no" });
         let mut faults =
-            Faults { overlaps: 0, disorders: long.map_or(0, |long| long.faults.disorders) };
+            Violations { overlaps: 0, disorders: long.map_or(0, |long| long.faults.disorders) };
         candidate.records.iter().for_each(|record| faults += record.faults);
         killed.for_each(|trial| faults += trial.faults);
         let fences = match faults.disorders {

@@ -107,7 +107,7 @@ async fn run_workload(
     let since = Instant::now();
     let cycles = (0..work.tasks).map(|task| {
         let key_index = work.key_index(task);
-        let witness = witnesses.beside(key_index);
+        let witness = witnesses.for_key(key_index);
         let handover = Arc::clone(&handover);
         let key = format!("key:{key_index}");
         let sample = Sample::default();
