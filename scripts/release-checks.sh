@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the crates as packages: licenses, advisories and a publish dry run.
-# See docs/internals/releasing.md.
+# See scripts/release/README.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/release/lib.sh

@@ -15,20 +15,8 @@ mapfile -t stores < <(store_names)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 usage() {
-    fold --spaces --width=100 <<EOF
-Usage: scripts/test.sh [--ci | --rest | --full] [--strict] [PART...]
-
-  (no flag)  the quick tier: every store passes the shared suite
-  --ci       the CI tier: the quick tier, the lints, and the unit, integration, CLI and chaos tests
-  --rest     the CI tier without the quick tier
-  --full     the full tier
-  --strict   fail if a server or tool that the parts need cannot be installed
-
-Parts of the quick tier: ${quick[*]}
-Parts of the CI tier: ${standard[*]}
-The CI tier for one store: ${stores[*]}
-With --full, also: ${full[*]:${#standard[@]}}
-EOF
+    cat scripts/test/usage.txt
+    printf '\nA store selects its tests of the CI tier, without the lints:\n  %s\n' "${stores[*]}"
 }
 
 # stores_of PART...: prints the stores whose servers the parts need.

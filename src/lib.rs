@@ -75,6 +75,14 @@
 //! use the `-no-provider` features, and either enable `ring` or install your own provider before
 //! you create a client. `zk` always builds aws-lc-rs, and the SQL driver encrypts only with
 //! aws-lc-rs or ring.
+//!
+//! lockkit uses the installed provider, or else aws-lc-rs, or else ring. With none of them, a URL that
+//! needs TLS fails with [`Error::Configuration`]. Some drivers need a process-wide provider, which lockkit
+//! installs if there is none: ZooKeeper over TLS, SQL connections with `verify-ca` or with `require` and a
+//! CA, and a `redis::Client` with its own certificates.
+//!
+//! If you depend on `lockkit-redis`, `lockkit-etcd` or `lockkit-k8s` directly, set `default-features =
+//! false` to leave out aws-lc-rs. `lockkit-sql` has the same features as this crate.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -210,30 +218,8 @@ mod guides {
     mod leaders {}
     #[doc = include_str!("../docs/guide/operating.md")]
     mod operating {}
-    #[doc = include_str!("../docs/guide/pools.md")]
-    mod pools {}
     #[doc = include_str!("../docs/guide/testing-your-code.md")]
     mod testing_your_code {}
-    #[doc = include_str!("../docs/guide/wrapping.md")]
-    mod wrapping {}
-    #[doc = include_str!("../docs/backends/etcd.md")]
-    mod etcd {}
-    #[doc = include_str!("../docs/backends/kubernetes.md")]
-    mod kubernetes {}
-    #[doc = include_str!("../docs/backends/redis.md")]
-    mod redis {}
-    #[doc = include_str!("../docs/backends/sql.md")]
-    mod sql {}
-    #[doc = include_str!("../docs/backends/sql-connections.md")]
-    mod sql_connections {}
-    #[doc = include_str!("../docs/backends/sqlite.md")]
-    mod sqlite {}
-    #[doc = include_str!("../docs/backends/zookeeper.md")]
-    mod zookeeper {}
     #[doc = include_str!("../docs/reference/connecting.md")]
     mod connecting {}
-    #[doc = include_str!("../docs/reference/interop.md")]
-    mod interop {}
-    #[doc = include_str!("../docs/reference/recipes.md")]
-    mod recipes {}
 }

@@ -55,6 +55,40 @@
 //! | `LOCKKIT_TIMING` | Makes the run a timing run, which enforces the [latency bounds](is_on_time). Use an idle machine |
 //! | `LOCKKIT_TTL_FACTOR` | Multiplies the TTLs of the cases by this integer, for a slow or distant server |
 //! | `LOCKKIT_UPDATE_RUNS` | Regenerates the backend's entries in `RUNS.md` instead of checking it |
+//!
+//! If the URL has hosts and ports, the suite also tests network partitions, slow stores and overload. It
+//! delays each request of an acquire, a renewal and a release until a rival holds the key, which detects a
+//! token comparison that is not atomic.
+//!
+//! # Adding a case
+//! Cases are in `src/cases/`, and lockkit's own backend configurations in its `tests/backends/`. In the CI
+//! tier, a case's tag decides where it runs:
+//!
+//! | Tag | What the case tests | Runs on |
+//! | --- | --- | --- |
+//! | `safety` | The main checks of exclusion, ownership, expiry and fencing token order | Every configuration |
+//! | `progress` | That a slow store costs no lock | Every configuration |
+//! | none | Other behaviour that a backend implements | One configuration of each store |
+//! | `long` | A slow or costly case that checks no safety property | Nothing; only the full tier runs it |
+//! | `engine` | Behaviour that `lockkit-core` implements for all backends | `simulated`: the in-memory backend on tokio's paused clock |
+//!
+//! The quick tier runs the default configuration of each store, Redlock and `simulated`. It leaves out the
+//! `/batched` copies, and the cases tagged `heavy` unless they are also tagged `safety`. `LOCKKIT_SUITE`
+//! selects `quick`, `rest`, `safety` or a store.
+//!
+//! A client forms batches only under load. The cases about waiting, cancellation and unknown outcomes
+//! therefore have a `/batched` copy, whose client batches every request that it can. Other tests get such a
+//! client from `lockkit_core::testing::batch_every_request`. Cases run concurrently on shared servers,
+//! except that those that load a server heavily run last, one at a time on each backend.
+//!
+//! `src/cases/assertions.rs` describes which assertion to use. Outside a timing run, a latency bound allows
+//! five more seconds, and measured stalls never count. A failed `expect` can be repeated, so check safety
+//! before you unwrap the results of concurrent calls.
+//!
+//! After adding or renaming a case, run the suite with `LOCKKIT_UPDATE_RUNS=1`, and commit `RUNS.md` in
+//! both this crate and `examples/lockfile`. One case starts `redis-server` as the resource that it
+//! protects, and is skipped without that program. `CASES.md` maps the failure modes of other lock libraries
+//! to their tests.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -110,6 +110,6 @@ command='"$EXAMPLE/${LOCKKIT_SERVICE%-*}.sh" "$LOCKKIT_FAULT"'
     --html "$out/report.html" --markdown "$out/report.md" --json "$out/report.json" "$@" "${urls[@]}" &
 wait $!
 
-# The picture in docs/guide/choosing.md.
+# The picture in docs/reference/performance.md.
 sed -n '/<figure data-service="redis-sentinel" data-fault="partitioned"/,/<\/figure>/p' "$out/report.html" |
     sed -e '1s/.*<\/figcaption>//' -e '/<\/figure>/{s/<\/figure>.*//;q}' -e '/^$/d' >"$out/timeline.svg"

@@ -15,6 +15,17 @@ pub struct EtcdOptions {
     /// How names are stored. With [`Names::Raw`] and an empty prefix, a name is the key prefix that
     /// Go's `concurrency.NewMutex` takes. The default, `None`, encodes names, and warns if that
     /// changes one while the prefix is empty.
+    ///
+    /// Raw names are not batched, and have these limits:
+    ///
+    /// - Any etcd key under `a/`, including a claim on `a/b` by the same task, blocks later claims on `a`.
+    ///   That key is then busy although it has no holder: `inspect` and `permit` fail, `list` omits it, and
+    ///   a forced release only warns. A claim on `a` does not block `a/b`.
+    /// - Names that contain `/~s-` or `/~p` are refused, because they would look like another lock's
+    ///   readers or permits.
+    /// - `inspect` and `observe` show a candidate of etcd's election API, with its value as the label. A
+    ///   forced release does not delete it, because it looks like the entry of a service registry. A
+    ///   candidate with an empty value looks like a Go mutex, and is deleted.
     pub names: Option<Names>,
 }
 

@@ -66,6 +66,9 @@ impl EtcdLock {
     /// Configure `client` with a connect timeout, `with_require_leader(true)` and, if it
     /// authenticates, `with_auto_token_refresh(true)`.
     ///
+    /// Do not mix members and gRPC proxies in `client`. Its load balancer can hide the proxy, and a holder
+    /// may then consider an expired lock held.
+    ///
     /// # Errors
     /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix is invalid.
     pub fn from_client(

@@ -16,9 +16,24 @@ pub struct K8sOptions {
     pub prefix: String,
     /// How Leases are named. By default, any key is valid and the name contains its hash. With
     /// [`Names::Raw`], the name is the prefix followed by the key, as a client-go elector needs.
+    ///
+    /// With raw names, `connect` checks no verb, so that a Role can be limited to one Lease with
+    /// `resourceNames`. They have these limits:
+    ///
+    /// - A name has at most 253 characters: lower-case letters, digits, and inner hyphens and dots. It must
+    ///   not start with `lockkit.`.
+    /// - A Lease with `strategy` or `preferredHolder` is refused, because it belongs to a coordinated
+    ///   leader election.
+    /// - Another program's claim has no fencing token, and its identity is shown as the label.
+    /// - client-go before 1.27 applies its own lease duration, 15 s by default, to every holder.
+    /// - A client-go leader with `ReleaseOnCancel` that was paused, replaced and then terminated clears its
+    ///   successor's Lease.
     pub names: Names,
     /// The most that the clocks of the cluster's API servers may differ, or step forward. It delays
     /// the takeover of a Lease that the client has not observed for a whole TTL. Default: 2 s.
+    ///
+    /// The client corrects for a proxy whose `Date` header is ahead, but a lead below 2 s goes undetected
+    /// and counts against this value. `lockkit doctor` warns of a difference above 1 s regardless of it.
     pub clock_skew: Duration,
 }
 

@@ -15,6 +15,30 @@
 //!
 //! The application must enable one version feature of `k8s-openapi`, either directly or through this
 //! crate's `latest` feature. Any version works.
+//!
+//! # Credentials
+//! lockkit supports tokens, X.509 version 3 client certificates, and plugins that return a token. Each file
+//! is limited to 4 MiB. A plugin must finish within 30 s, and can prompt only if standard input is a
+//! terminal. For anything else, use [`K8sLock::from_client`].
+//!
+//! While a file is invalid or a plugin fails, the client keeps its previous credentials. It never changes
+//! its context, server or namespace.
+//!
+//! # Permissions
+//! Without the verbs `get`, `create` or `update`, `connect` fails. The other verbs cause warnings if they
+//! are missing:
+//!
+//! - Without `delete`, Leases accumulate, and job records cannot be removed.
+//! - Without `list`, expired Leases accumulate, keys and jobs cannot be listed, and job records cannot be
+//!   migrated.
+//! - Without `watch`, waiters poll.
+//!
+//! # Requests
+//! A client has up to 40 requests in progress, each on its own connection. It also watches up to 64 keys,
+//! and the waiters of further keys poll.
+//!
+//! After a 429 response, it honours `Retry-After` for up to 8 s, but still renews and releases locks and
+//! writes job records. An operation that cannot wait fails with `Unavailable`, and a waiter retries it.
 
 // Each module imports only from those below it.
 //

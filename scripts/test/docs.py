@@ -24,8 +24,9 @@ RUST_TESTS = [
     "src/lib.rs",
     "examples/lockfile/tests/guide.rs",
     "examples/other-drivers/tests/guide.rs",
-    "tests/integration/replacing/mod.rs",
 ]
+# Of the README and `docs/`, as `wc -w` counts them.
+MAX_WORDS = 27_000
 
 
 def output(*command: str) -> str:
@@ -159,6 +160,12 @@ def check_blocks(page: Path, lockkit: str) -> Iterator[str]:
                 yield from check_toml(text)
 
 
+def check_size() -> Iterator[str]:
+    words = sum(len(page.read_text().split()) for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")])
+    if words > MAX_WORDS:
+        yield f"the manual has {words} words, but may have {MAX_WORDS}; move details to the code that they concern"
+
+
 def main() -> None:
     lockkit = sys.argv[1]
     names = output("git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md").splitlines()
@@ -168,6 +175,7 @@ def main() -> None:
         for page in pages
         for text in [*check_links(page), *check_messages(page), *check_blocks(page, lockkit)]
     ]
+    problems += [(ROOT / "docs", text) for text in check_size()]
     dockerfile = ROOT / "examples/deploy/Dockerfile"
     steps = re.findall(r"^RUN (.*)", dockerfile.read_text().replace("\\\n", " "), re.MULTILINE)
     problems += [(dockerfile, text) for text in check_script("\n".join(steps), lockkit)]

@@ -71,7 +71,6 @@ STORES = [
 # Each key identifies one program, by its page and a part of its code.
 NOT_RUN = {
     ("fencing.md", "tokio_postgres::"): "the part `other-drivers` runs it",
-    ("fencing.md", "fred::"): "the part `other-drivers` runs it",
     ("testing-your-code.md", "start_paused"): "a `TestLock` has no URL, and a doctest runs it",
 }
 ENDLESS = {

@@ -204,6 +204,7 @@ check_recipe_examples() {
     local examples=$target/debug/examples store=$target/tmp/recipe-examples
     rm -rf "$store" && mkdir -p "$store"
     local url=sqlite:$store/locks.db
+    "$examples/lock" "$url" | grep '^released'
     "$examples/job" "$url" | grep '^sent'
     "$examples/job" "$url" | grep '^already sent'
     timeout --foreground --preserve-status --signal INT 2 "$examples/schedule" "$url" | grep 'next due in'

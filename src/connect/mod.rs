@@ -34,7 +34,7 @@ use crate::migration::url::{ID_PARAMETER, PROVIDER_PARAMETER};
 /// - [`Error::Configuration`] if the URL is invalid, its scheme is unknown or needs a disabled
 ///   Cargo feature, or its target is not a lock store.
 /// - [`Error::Unavailable`] if the backend cannot be reached. This function does not wait for it;
-///   an application that may start before its lock service should retry or use [`open`].
+///   an application that may start before its store should retry or use [`open`].
 /// - [`Error::Permission`] if the backend denies access.
 ///
 /// Error messages never contain the URL's password.
@@ -58,7 +58,7 @@ pub async fn connect(url: &str) -> Result<Arc<dyn DistributedLock>> {
 /// ```
 ///
 /// # Errors
-/// [`Error::Unsupported`], listing every unmet requirement, or any error of [`connect`].
+/// [`Error::Unsupported`] for an unmet requirement, or any error of [`connect`].
 ///
 /// # Cancel safety
 /// Cancel-safe.
@@ -107,8 +107,35 @@ pub(crate) async fn checked(lock: Arc<dyn DistributedLock>) -> Result<Arc<dyn Di
 
 /// Creates a client for `url` that connects on first use.
 ///
-/// Use this if the application may start before its lock service, if its user may only read, or to
+/// Use this if the application may start before its store, if its user may only read, or to
 /// subscribe to [events](lockkit_core::Core::events) before the first connection.
+///
+/// # URLs
+/// A URL that lockkit might misunderstand is an error, because a typing error could select other locks or
+/// weaken TLS:
+///
+/// - An unknown parameter, or a security parameter that lockkit cannot honour, such as
+///   `channel_binding=require`. A known parameter of a provider or ORM that cannot affect locks, such as
+///   `pgbouncer=true`, is ignored.
+/// - Another tool's format (JDBC, SQLAlchemy, libpq keywords, Go DSN, ADO.NET, StackExchange.Redis), or a
+///   host list or path without a scheme.
+/// - A second `?name=`, except in a password.
+///
+/// White space and a byte order mark around a URL are ignored, so percent-encode white space that belongs
+/// to it. `connect_timeout` can also be a number of seconds. A `ttl` below the backend's minimum is an
+/// error.
+///
+/// A `password_file` can have up to 64 KiB, and its byte order mark and trailing line breaks are ignored.
+/// Each TLS file can have up to 4 MiB.
+///
+/// # Slow and stale connections
+/// A slow handshake continues for as long as the server keeps responding, up to one TTL, even after the
+/// request that needed it has timed out. With `connect_timeout`, calls that do not wait for a key keep
+/// retrying for that time plus `op_timeout`. An acquire that waits is still limited by its own `timeout`.
+///
+/// A server, proxy or NAT gateway may close or forget an idle connection, or a switchover may leave it
+/// attached to a replica. The client then repeats the request on a new connection, unless the request
+/// allows only one [attempt](crate::Request::attempts).
 ///
 /// # Errors
 /// [`Error::Configuration`] if the URL is invalid, or its scheme is unknown or needs a disabled

@@ -7,6 +7,10 @@
 //! Without the key, it would starve beside clients that queue in the new store, and its place in that
 //! queue would block the next holder in the old one. It polls outside the client's queue, because the
 //! waiters ahead of it may be waiting for the key that it holds.
+//!
+//! A migrating lock is one claim that drives two others, so it has one deadline and one stream of events,
+//! and works with jobs and the other operations. Two guards would each be renewed and reported on their
+//! own.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,12 +22,41 @@
 //! # }).unwrap();
 //! ```
 //!
+//! # Configuration
+//! The client takes its timing from the new URL. If the old one has a larger `stop_margin`, it uses that
+//! and warns, because the margin would end with the migration. `require` is checked against both stores,
+//! and metrics have the label `backend="migration"`.
+//!
+//! | Parameter | In | Meaning |
+//! | --- | --- | --- |
+//! | `migration_id=NAME` | The new URL | Names the cut-over, so that it applies only to the clients with the same name |
+//! | `use_credentials_provider` | Either | Whether the application's credentials provider applies to this store. The default is `true` unless the URL has a password or `password_file` |
+//!
+//! A client warns if the old URL takes its store from the environment, as `k8s:` does, and there is no
+//! `migration_id`. The same URL could then mean a different store to each application.
+//!
+//! The two URLs must name different locks, or a client would block itself. `lockkit migrate` checks that. A
+//! new Redlock may include the old Redis server, which does not count towards its majority until the
+//! migration has ended.
+//!
+//! If either store issues no fencing tokens, the client issues none, and the cut-over only copies job
+//! records.
+//!
+//! # Lost records
+//! A client whose new URL has a `fence_offset` refuses to acquire while the cut-over record is missing, so
+//! it issues no low tokens. Any other client issues low ones, with a warning, if the new store has lost its
+//! copy and the URL has other host names than that of the cut-over.
+//!
 //! # Requests
 //! An acquire takes a round trip to the old store, and then one to the new store. If both issue
 //! fencing tokens, it takes a third to read the cut-over record.
 //!
 //! If the new store is down, a client gives up its attempt after about one `op_timeout`, frees the
 //! key in the old store, and takes no more keys there until the new store works again.
+//!
+//! A guard has one deadline, and is lost if either store loses its claim. If either store is overloaded,
+//! the client can grant up to a third fewer locks than the stores could serve, because it gives up the
+//! attempts that take too long.
 //!
 //! # Inspection and forced release
 //! A claim has a different claim token in each store. A migrating client reports the old store's,

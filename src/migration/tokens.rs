@@ -1,4 +1,8 @@
 //! Which store issues the fencing tokens of a migration, and how that is recorded.
+//!
+//! A record in the stores decides that, because no configuration changes on all instances at once. Clients
+//! that issued different stores' tokens side by side would issue them out of order. The record is a
+//! watermark, so a delayed write cannot undo a later cut-over or rollback.
 
 use std::fmt;
 

@@ -11,10 +11,9 @@
     feature = "mysql"
 ))]
 
-use std::fmt::Write as _;
 use std::path::Path;
 
-use lockkit::{Capabilities, Consistency, Failover, Fencing, LeaseKind, Require, open};
+use lockkit::{Capabilities, Capability, Failover, Require, open};
 
 const KUBECONFIG: &str = "
 current-context: c
@@ -58,99 +57,75 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
     all.map(|(label, url)| (label, capabilities(url))).into()
 }
 
-fn table(backends: &[(&str, Capabilities)]) -> String {
-    let mut out = String::from(
-        "| URL | distributed | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
-         re-entry across processes | inspection | forced release | release notifications | detach | minimum server |\n\
-         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
-    );
-    let yes = |b: bool| if b { "yes" } else { "no" };
-    for (url, c) in backends {
-        let consistency = match c.consistency {
-            Consistency::Ap(_) => "AP",
-            _ => "CP",
-        };
-        let failover = match c.failover {
-            Failover::Safe => "yes",
-            Failover::IfSynchronous => "if synchronous",
-            _ => "no",
-        };
-        let lease = match c.lease {
-            LeaseKind::Session => "session",
-            LeaseKind::Connection => "connection",
-            _ => "TTL",
-        };
-        let fence = match c.fencing {
-            Fencing::Strict => "strict",
-            Fencing::UnlessServerCrashes => "unless the server crashes",
-            Fencing::UnlessClockStepsBack => "unless a clock steps back",
-            _ => "none",
-        };
-        writeln!(
-            out,
-            "| `{url}` | {} | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
-            yes(c.distributed),
-            c.smallest_ttl.as_millis(),
-            yes(c.fair),
-            yes(c.shared),
-            yes(c.permits),
-            yes(c.stored_reentrancy),
-            yes(c.inspection),
-            yes(c.forced_release),
-            yes(c.push),
-            yes(c.detach),
-            c.min_version.unwrap_or("none"),
-        )
-        .unwrap();
-    }
-    out
-}
-
 const INTRODUCTION: &str = "\
 # Capabilities
 
 A *capability* is a property or feature that only some backends have. To make `connect` fail without one,
-[require it](../guide/choosing.md#enforcing-requirements). A test generates this page from the code.
+[require it](../guide/choosing.md#enforcing-requirements) by the name in its column. A test generates this page from the
+code.
 
 ";
 
-const LEGEND: &str = r#"| Column | Meaning |
-| --- | --- |
-| distributed | Clients on different machines can share the store |
-| consistency | When servers fail, a CP backend favours mutual exclusion, and an AP backend favours availability |
-| failover-safe | Held locks survive when a replica takes over. "if synchronous" refers to the database's replication |
-| lease | What frees a crashed holder's key: the end of its TTL, of its session, or of its connection. The server limits the TTL of a session. `min_hold` keeps a key locked after the process has exited only with a TTL lease |
-| fencing token | When [tokens](../guide/fencing.md) increase. Strict tokens do as long as the store keeps its committed writes |
-| fair | Waiters acquire in the order of their arrival |
-| shared, permits | [Read locks](../guide/kinds-of-locks.md#read-locks) and [semaphores](../guide/pools.md#permits) |
-| re-entry across processes | An [owner](../guide/kinds-of-locks.md#re-entrant-locks) can acquire its lock again from another process |
-| inspection, forced release | Any client can see the holder of a key, and remove it |
-| release notifications | A release wakes the waiters, so they do not depend on polling |
-| detach | A lock can be [handed to another process](recipes.md#handing-a-lock-to-another-process) |
+const LEGEND: &str = "
+- `cp`: when servers fail, the backend favours mutual exclusion over availability.
+- `fenced`: it issues fencing tokens. With `strictly-fenced`, they increase as long as the store keeps its committed
+  writes. Otherwise a clock that steps back, or with `durability=relaxed` a crash, can lower them.
+- `fair`: waiters acquire in the order of their arrival.
+- `shared`, `permits`, `stored-reentrancy`, `detach`: it has read locks, semaphores, re-entry across processes and
+  tickets, which are [kinds of locks](../guide/kinds-of-locks.md).
+- `inspection`, `forced-release`: any client can see the holder of a key, and remove it.
+- `push`: release notifications wake the waiters, so they do not depend on polling.
+- `failover-safe`: held locks survive when a replica takes over. On SQL, replication must be synchronous.
+- `distributed`: clients on different machines can share the store.
 
-## When two holders are possible
+The requirement `detach` rules out the locks that end with a session or a connection. It therefore also suits code that
+needs a `min_hold` to outlast its process, a TTL outside ZooKeeper's limits, or more keys at once than a SQL `pool`.
 
-Each backend declares the faults under which two clients can hold one key, and how the earlier holder finds out.
-[Guarantees](guarantees.md#when-two-holders-are-possible) has every case in a table, with its remedy.
+Some URL parameters change a backend's row:
 
-"#;
+| URL | Gains | Loses |
+| --- | --- | --- |
+";
+
+/// Whether the backend has `capability` on some deployment.
+fn has(backend: &Capabilities, capability: Capability) -> bool {
+    let is_conditional =
+        capability == Capability::FailoverSafe && backend.failover == Failover::IfSynchronous;
+    backend.has(capability) || is_conditional
+}
+
+fn row(cells: impl IntoIterator<Item = String>) -> String {
+    format!("| {} |\n", cells.into_iter().collect::<Vec<_>>().join(" | "))
+}
+
+fn code(text: &str) -> String {
+    format!("`{text}`")
+}
+
+/// The names of the capabilities that only `backend` has.
+fn only_in(backend: &Capabilities, other: &Capabilities) -> String {
+    let only = Capability::all().filter(|each| has(backend, *each) && !has(other, *each));
+    only.map(|capability| code(capability.name())).collect::<Vec<_>>().join(", ")
+}
 
 fn page(backends: &[(&str, Capabilities)]) -> String {
-    let mut out = format!("{INTRODUCTION}{}\n{LEGEND}", table(backends));
-    let mut guarantees: Vec<(&str, Vec<String>)> = Vec::new();
-    for (url, c) in backends {
-        let (Consistency::Ap(text) | Consistency::Cp(text)) = c.consistency else {
-            panic!("unhandled `Consistency` variant");
-        };
-        match guarantees.iter_mut().find(|(known, _)| *known == text) {
-            Some((_, urls)) => urls.push(format!("`{url}`")),
-            None => guarantees.push((text, vec![format!("`{url}`")])),
+    let names = Capability::all().map(|capability| code(capability.name()));
+    let header: Vec<_> =
+        ["URL".into()].into_iter().chain(names).chain(["Minimum TTL".into()]).collect();
+    let mut defaults = row(header.clone()) + &row(header.iter().map(|_| "---".into()));
+    let mut variants = String::new();
+
+    for (url, backend) in backends {
+        if let Some((scheme, _)) = url.split_once('?') {
+            let (_, default) = backends.iter().find(|(each, _)| *each == scheme).unwrap();
+            variants += &row([code(url), only_in(backend, default), only_in(default, backend)]);
+        } else {
+            let cells = Capability::all().map(|each| if has(backend, each) { "yes" } else { "no" });
+            let ttl = humantime::format_duration(backend.smallest_ttl).to_string();
+            defaults += &row([code(url)].into_iter().chain(cells.map(String::from)).chain([ttl]));
         }
     }
-    for (text, urls) in guarantees {
-        writeln!(out, "- {}: {text}", urls.join(", ")).unwrap();
-    }
-    out
+    format!("{INTRODUCTION}{defaults}{LEGEND}{variants}")
 }
 
 #[test]
@@ -158,7 +133,9 @@ fn only_servers_meet_the_requirement_distributed() {
     let require = Require::nothing().distributed();
     for (url, capabilities) in backends() {
         let is_local = url.starts_with("memory:") || url.starts_with("sqlite:");
-        assert_eq!(require.check(&capabilities).is_err(), is_local, "{url}");
+        let refusal = require.check(&capabilities).err().map(|error| error.to_string());
+        assert_eq!(refusal.is_some(), is_local, "{url}");
+        assert!(refusal.is_none_or(|message| message.contains("one machine only")), "{url}");
     }
 }
 

@@ -16,6 +16,19 @@ async fn run_job(lock: &TestLock) -> lockkit::Result<JobOutcome<()>> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_failed_resume_mentions_a_ticket() {
+    let lock = TestLock::new();
+    let ticket = lock.acquire("k").await.unwrap().detach().await.unwrap();
+    let guard = lock.resume(&ticket).await.unwrap();
+    let stale = lock.resume(&ticket).await.unwrap_err();
+    assert!(stale.to_string().contains("its ticket has expired or was already used"), "{stale}");
+
+    lock.force_release("k", lockkit::Which::Whoever).await.unwrap();
+    let lost = guard.lost().await.to_string();
+    assert!(lost.contains("released by force") && !lost.contains("ticket"), "{lost}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn jobs_hand_over_without_delay() {
     let lock = TestLock::new();
     for other in [lock.clone(), lock.another_client()].iter().cycle().take(200) {

@@ -31,6 +31,21 @@
 //! | --- | --- |
 //! | `HISTORIES_SEED` | Repeats the random choices of the run that printed this seed |
 //! | `HISTORIES_PASSES` | Overrides the required number of grants, for long runs |
+//!
+//! # Accepted overlaps
+//! A loss or a failed operation must be explained by an injected fault, and data that is left in the store
+//! fails the run. The `latency` fault delays each round trip by up to a tenth of the TTL, and explains
+//! nothing. A restart or failover explains a reported loss, but no overlap, and grants must resume after
+//! its grace period. Pass `--param grace_period=0s` to `torture` to see such a run fail.
+//!
+//! An overlap is accepted only in these cases, and for at most one TTL after the fault:
+//!
+//! | Store | Case |
+//! | --- | --- |
+//! | Any | The claims were deleted |
+//! | Connection-held locks | A fault closed the holder's connection. With `fences=false`, a process started within one TTL of a restart |
+//! | Redis, Redlock | Another fault kept the holder from the new server for half of the grace period |
+//! | Sentinel | The old primary kept running, and the Sentinels disagreed for half of the grace period |
 
 mod chaos;
 mod checker;

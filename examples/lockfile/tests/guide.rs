@@ -6,7 +6,7 @@ const GUIDE: &str = include_str!("../../../docs/internals/writing-a-backend.md")
 const CODE: [&str; 3] = [
     include_str!("../src/lib.rs"),
     include_str!("../src/main.rs"),
-    include_str!("../src/remote/client.rs"),
+    include_str!("suite.rs"),
 ];
 
 #[test]

@@ -1,10 +1,21 @@
-//! Demonstrates nine common distributed locking mistakes and their fixes. `docs/reference/pitfalls.md`
-//! explains them.
+//! Demonstrates nine common distributed locking mistakes and their fixes.
 //!
 //! ```sh
 //! cargo run -p pitfalls    # in-memory backend
 //! cargo run -p pitfalls --features redis -- redis://localhost
 //! ```
+//!
+//! | Pitfall | Symptom | Fix |
+//! | --- | --- | --- |
+//! | No expiry | A holder crashes, and the key stays locked until an operator deletes it | Every lock has a TTL, a session or a connection |
+//! | Delete without compare | A slow holder deletes a lock that now belongs to another client | A release deletes the lock only if it still has the holder's claim token |
+//! | Expiry too short | The work outlasts the TTL, and two clients work at the same time | A watchdog renews the lock every TTL/3 |
+//! | Failover | The new primary never received the lock, so it can grant it again | Use a store whose locks survive a failover, and check fencing tokens |
+//! | Released before the commit | The next holder reads before the previous transaction commits | Commit before releasing, or lock inside the transaction |
+//! | Lock too coarse | Unrelated requests wait for each other | Use one key per resource |
+//! | Unbounded wait | Requests queue for a lock that is never released | An acquire times out after 5 s by default |
+//! | Nested acquire | A function that holds a lock calls another that acquires the same key | Set the same owner on both requests |
+//! | Guard dropped | `if lock.try_acquire(key).await?.is_some()` releases the lock before the work begins | Bind the guard to a name, or use `with` |
 #![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 mod clients;

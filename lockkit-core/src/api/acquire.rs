@@ -18,6 +18,9 @@ use crate::types::{Error, Key, Result, Token, Wait};
 /// The future returned by [`acquire`](crate::LockExt::acquire). It is `'static` and `Unpin`.
 ///
 /// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
+///
+/// It borrows nothing, so it can be stored or spawned. Its `Drop` handles cancellation, so no backend has
+/// to.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
 pub struct Acquire(State);
@@ -131,7 +134,7 @@ impl Acquire {
         }
     }
 
-    /// The key and the name of its lock service.
+    /// The key and the name of its client.
     pub(crate) fn target(&self) -> Option<(&Key, &str)> {
         self.live().map(|live| (&live.claim.key, live.client.name()))
     }

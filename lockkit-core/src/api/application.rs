@@ -88,17 +88,17 @@ impl Core {
         resolve::check_times(ttl, op_timeout, stop_margin, &self.0.capabilities)
     }
 
-    /// Returns the name that distinguishes this lock service from others in the application. It is
+    /// Returns the name that distinguishes this client from others in the application. It is
     /// the backend's name unless [`set_name`](Self::set_name) was called.
     pub fn name(&self) -> &str {
         self.0.client.name()
     }
 
-    /// Sets the name of the lock service, which its events, metrics and logs carry. Only the first call
+    /// Sets the name of the client, which its events, metrics and logs carry. Only the first call
     /// has an effect.
     ///
     /// All processes should use the same names, because [`all`](crate::all) uses them to order
-    /// acquires across services.
+    /// acquires across stores.
     pub fn set_name(&self, name: &str) {
         self.0.client.set_name(name);
     }

@@ -24,6 +24,10 @@ type Constructor = fn(&ConnectUrl) -> Result<Arc<dyn DistributedLock>>;
 ///     d
 /// };
 /// ```
+///
+/// Take secrets from the URL's user information, or from parameters whose names contain `pass`, `pwd`,
+/// `secret`, `token`, `key`, `auth` or `options`. `lockkit migrate` hides those values, and prints the
+/// values of all other parameters.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Descriptor {

@@ -3,6 +3,11 @@
 //! The rule has two halves. Holders [verify](Core::verify_claims) their claims as soon as a connection
 //! ends or the primary changes. A client that finds a new [incarnation](Incarnation) of its server sends
 //! no attempt until the change is one period old.
+//!
+//! A verification is a renewal, because only that proves the server's authority. If the lock is not
+//! renewed, its deadline stays where it was. The incarnation is read once per connection, so a lock costs
+//! no further request. A SQL pooler can keep a connection across a failover, so each grant there also
+//! returns the identity of its server.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -34,6 +39,19 @@ pub(super) struct GraceState {
 ///    [`knows`](Self::knows) it, store its [`Sighting`] and [`observe`](Self::observe) it.
 /// 3. Call [`check`](Self::check) before each attempt, but not before a renewal or a release.
 /// 4. Call [`Core::verify_claims`] when a connection ends.
+///
+/// # When a period applies
+/// - There is none if nothing can be lost: for locks in a table, if replication was synchronous before the
+///   failover, or commits were durable before the restart. Connection-held locks always get one.
+/// - It counts from the change, if the server shows when that was. Otherwise it counts from the first lock
+///   request after the change, which leaves a record for other clients.
+/// - There is none without evidence of a change: if the store has no earlier record, or the user may not
+///   read the server's identity or write the record. `lockkit doctor` then reports that the outcome is
+///   unknown.
+/// - Each shard of a Redis Cluster has its own. After a restart, it begins when the primary accepts
+///   commands again, 2 s later.
+/// - A Galera or Group Replication cluster counts as one server, and a balancer that alternates between
+///   known servers is no change.
 #[derive(Debug)]
 pub struct GracePeriod {
     core: Core,

@@ -29,7 +29,7 @@ impl Guards {
         self.0.iter()
     }
 
-    /// Returns the guard for `key`, or the first one if `key` is held on several lock services.
+    /// Returns the guard for `key`, or the first one if `key` is held on several stores.
     pub fn get(&self, key: &str) -> Option<&Guard> {
         self.iter().find(|guard| guard.key().as_str() == key)
     }

@@ -108,6 +108,57 @@ use crate::{AdminOps, ClaimOps, Error, LockExt};
 ///
 /// Inspection, forced release and the records of jobs need [`AdminOps`] too. The last four methods
 /// of this trait call those, so neither a backend nor a wrapper implements them.
+///
+/// # Rules for a backend
+/// - Report an unsafe configuration with [`Core::warn`], and asynchronous replication with
+///   [`Core::report_failover_risk`], because `tracing` output is discarded on the background runtime.
+/// - Fetch the credentials for each new connection with `Authority::login` and [`Core::credentials`], so
+///   that they can rotate.
+/// - If each claim occupies one of a limited number of connections, pass a
+///   [`ClaimPool`](crate::support::ClaimPool) to [`Core::set_claim_pool`], so that the callers of `all`
+///   cannot deadlock on them.
+/// - In a message, format a key with [`Key::redacted`](crate::Key::redacted), and a label or stored name
+///   with [`redact`](crate::support::redact).
+///
+/// # Wrapping a client
+/// To add behaviour to a client, implement this trait for a wrapper. The compiler requires only `core` and
+/// `contend`. Without `admin`, however, jobs, `ping`, `inspect` and `list` fail with
+/// [`Error::Unsupported`]. Without `disconnect`, `close` leaves the connections open.
+///
+/// ```
+/// # mod lockkit { pub use lockkit_core::{self as backend, *}; }
+/// use std::sync::Arc;
+///
+/// use lockkit::backend::{Admin, Claim, Contender, Core};
+/// use lockkit::{Acquire, DistributedLock, Request};
+///
+/// #[derive(Debug)]
+/// struct Logged(Arc<dyn DistributedLock>);
+///
+/// #[async_trait::async_trait]
+/// impl DistributedLock for Logged {
+///     fn core(&self) -> &Core {
+///         self.0.core()
+///     }
+///
+///     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+///         self.0.contend(claim)
+///     }
+///
+///     fn admin(&self) -> Option<Arc<dyn Admin>> {
+///         self.0.admin()
+///     }
+///
+///     async fn disconnect(&self) {
+///         self.0.disconnect().await;
+///     }
+///
+///     fn acquire_with(&self, request: Request) -> Acquire {
+///         println!("acquiring {request:?}");
+///         self.0.acquire_with(request)
+///     }
+/// }
+/// ```
 #[async_trait]
 pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Returns the backend-independent part of the client, with its capabilities and events.
@@ -168,6 +219,43 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// snapshot: keys that are acquired or released concurrently may or may not appear, and some
     /// stores can return a key on two pages.
     ///
+    /// # Listing the members of a service
+    /// Let each replica hold a lock of its own, with its address as the label. [`lead`](LockExt::lead)
+    /// acquires it again after an outage, so a service passes `|_| std::future::pending::<()>()` as the
+    /// work. A replica that crashes leaves the list after one TTL. Use the list for routing and monitoring,
+    /// and a lock for decisions that only one replica may make.
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// use std::collections::BTreeSet;
+    ///
+    /// use lockkit::{DistributedLock, LockExt, Memory, Request};
+    ///
+    /// async fn members(lock: &dyn DistributedLock) -> lockkit::Result<BTreeSet<String>> {
+    ///     let mut addresses = BTreeSet::new();
+    ///     let mut cursor = None;
+    ///     loop {
+    ///         let page = lock.list("scheduler:member:", cursor.as_ref()).await?;
+    ///         for key in &page.keys {
+    ///             // The member may have left since the page was read.
+    ///             addresses.extend(lock.inspect(key).await?.and_then(|holder| holder.label));
+    ///         }
+    ///         cursor = page.next;
+    ///         if cursor.is_none() {
+    ///             return Ok(addresses);
+    ///         }
+    ///     }
+    /// }
+    ///
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// let lock = Memory::new();
+    /// let member = Request::new("scheduler:member:replica-3").label("http://10.0.0.3:8080");
+    /// let addresses = lock.lead(member, |_| members(&lock)).await??;
+    /// assert!(addresses.contains("http://10.0.0.3:8080"));
+    /// # Ok::<(), lockkit::Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
     /// # Errors
     /// Same as [`inspect`](Self::inspect).
     ///
@@ -179,6 +267,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
 
     /// Forcibly releases the holders of `key` that `which` selects, and returns whether there were
     /// any. A holder detects the loss at its next renewal, within a third of its TTL.
+    ///
+    /// A holder with [`renew(false)`](crate::Request::renew) can keep working for its whole TTL.
     ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not support forced release, or if `which` is a

@@ -1,7 +1,7 @@
 //! Requirements on a backend, checked at startup.
 
 use super::Core;
-use crate::types::{Capabilities, Capability, Error, Failover, Result};
+use crate::types::{Capabilities, Capability, Error, Failover, Failure, Result};
 
 /// The capabilities that an application requires of the configured backend.
 ///
@@ -99,7 +99,8 @@ impl Require {
     /// [`enforce`](Self::enforce) with [`failover_safe`](Self::failover_safe).
     ///
     /// # Errors
-    /// [`Error::Unsupported`], listing all missing capabilities.
+    /// [`Error::Unsupported`], which names `distributed` if that is missing, and otherwise
+    /// all missing capabilities.
     pub fn check(&self, capabilities: &Capabilities) -> Result<()> {
         let missing: Vec<String> = self
             .required
@@ -109,6 +110,14 @@ impl Require {
             .collect();
         if missing.is_empty() {
             return Ok(());
+        }
+        // The remedy for this one is another store, whose other capabilities differ anyway.
+        if self.required.contains(&Capability::Distributed) && !capabilities.distributed {
+            return Err(Error::Unsupported(Failure::new(format!(
+                "the locks of the backend `{}` apply to one machine only, but `distributed` is required; \
+                 use the URL of a server",
+                capabilities.name
+            ))));
         }
         let strategy =
             capabilities.limited_strategy.map(|name| format!(" with the strategy `{name}`"));

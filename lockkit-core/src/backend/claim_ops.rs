@@ -19,6 +19,7 @@ use crate::types::{Error, Released, Result, Stage, Token};
 /// - The engine calls one method at a time.
 /// - Futures are polled and dropped in the context of the background runtime, on any thread. The
 ///   contender is also dropped in that context.
+/// - Keep a connection on which a request timed out. The store may only be slow, and renewals need it.
 /// - A request without a response may have taken effect, or may still do so. Every method must be
 ///   correct in either case.
 /// - `deadline` allows all the time in which a response is useful, such as the rest of the lease. A
@@ -43,6 +44,12 @@ pub trait ClaimOps: Send + Sized + 'static {
     ///
     /// Must be idempotent per claim token: if an earlier attempt took effect, this call finds the
     /// claim and resets its TTL in the same atomic step.
+    ///
+    /// [`Stage`] states when a claim may join the store's queue, and when it must subscribe to
+    /// notifications. If the store publishes releases, keep a [`Bell`](crate::Bell) per key, return the
+    /// [`Wake`](crate::Wake) of its `listen` in [`Attempt::Busy`], and call its `ring` for each release.
+    /// Otherwise return `Wake::never()`, and set the claim token of the `holder`. A waiter that sees the
+    /// holder change polls faster, and can starve without that.
     fn attempt(
         &mut self,
         stage: Stage,

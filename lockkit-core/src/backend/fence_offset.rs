@@ -13,6 +13,14 @@ use crate::types::{Error, Holder, Result, Which};
 /// The engine applies it to grants and around [`AdminOps`](crate::AdminOps). A backend that overrides
 /// [`inspect`](crate::DistributedLock::inspect) or
 /// [`force_release`](crate::DistributedLock::force_release) applies it there itself.
+///
+/// A client without an offset warns if a cut-over, a rollback or another client has recorded one in its
+/// store. Two clients with different offsets cause no warning. The check is skipped if the user may not
+/// access watermarks, and for clients that a backend's own constructor creates.
+///
+/// Each cut-over or rollback chooses an offset about 1e14 above the latest token. After several migrations
+/// between stores whose tokens come from a clock, tokens can therefore exceed 2^53 (9e15), above which
+/// JavaScript and Lua numbers are inexact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct FenceOffset(u64);
 

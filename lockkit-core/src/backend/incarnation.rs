@@ -7,6 +7,11 @@
 //! [`Identity`], each as 16 lower-case hexadecimal digits, joined by `:`. The number is four times the
 //! server's Unix time in milliseconds when a client first saw it, plus 1 if its locks survive a restart,
 //! plus 2 if they survive a failover.
+//!
+//! Redis keeps the last eight sightings in a hash without an expiry, under the key `prefix + 0xFF +
+//! "servers"`. In a cluster, each shard has one, whose key ends with `{TAG}`: the lowest decimal number
+//! that maps to the shard's first slot. SQL keeps each as a watermark whose name starts with `0xFF +
+//! "server:"`.
 
 use std::time::Duration;
 

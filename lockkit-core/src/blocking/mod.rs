@@ -36,8 +36,8 @@ use crate::types::{Cursor, Holder, Key, Page, Request, Result, Which};
 pub use guard::{Guard, Guards};
 pub use observer::Observer;
 
-/// Acquires all of several locks or none, possibly from different lock services. This is the
-/// blocking version of [`all`](crate::all). For a single service, use [`Lock::all`].
+/// Acquires all of several locks or none, possibly from different stores. This is the
+/// blocking version of [`all`](crate::all). For a single store, use [`Lock::all`].
 ///
 /// ```
 /// # use lockkit_core as lockkit;
@@ -70,7 +70,7 @@ pub fn all<'a, R: Into<Request>>(
     driver::wait(acquire)?.map(Guards::new)
 }
 
-/// A blocking client of a lock service. Clones refer to the same client.
+/// A blocking client of a store. Clones refer to the same client.
 #[derive(Debug, Clone)]
 pub struct Lock(Arc<dyn DistributedLock>);
 

@@ -1,4 +1,8 @@
 //! The caller's side of a release.
+//!
+//! A dropped guard sends its release from the calling thread, so that the release precedes the task's next
+//! request on the same connection. This applies only on the multi-threaded runtime that acquired the guard,
+//! because a current-thread runtime makes no progress between calls to `block_on`.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -58,6 +58,11 @@ impl Events {
 /// [`EventsDropped`](crate::EventKind::EventsDropped). The events that start and end a wait, a hold
 /// or an outage are only dropped together, so gauges are correct again as soon as the subscriber
 /// has caught up.
+///
+/// Because a logger can block, lockkit also discards the drivers' own `tracing` output during lock
+/// requests. It cannot do that for the `log` crate. A blocked `log` logger can therefore delay renewals,
+/// although holders still learn of a loss on time. Forward `log` to `tracing`, or turn off the targets
+/// `sqlx`, `zookeeper_client`, `rustls`, `h2`, `hyper_util`, `tonic`, `tower` and `tracing::span`.
 pub trait Subscriber: Debug + Send + Sync + 'static {
     /// Handles one event. A panic is caught and does not affect locks or later events.
     fn on_event(&self, event: &Event);
@@ -65,6 +70,8 @@ pub trait Subscriber: Debug + Send + Sync + 'static {
     /// Whether this subscriber logs [`Lost`](crate::EventKind::Lost) and
     /// [`ReleaseMismatch`](crate::EventKind::ReleaseMismatch) events, so that the client need not.
     /// It is called once, on subscribing. A subscriber that wraps another should forward it.
+    ///
+    /// The client limits the rate of its own messages about losses. `Traces` logs every one.
     fn logs_losses(&self) -> bool {
         false
     }

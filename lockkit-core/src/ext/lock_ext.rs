@@ -23,6 +23,58 @@ use crate::events::Subscriber;
 use crate::types::{Error, Key, Request, Result};
 
 /// The locking methods that applications call, available on every [`DistributedLock`].
+///
+/// # Contended keys
+/// The tasks of one client acquire a key in FIFO order, except that those that can hold it together also go
+/// together: all readers before the next writer, or one waiter per free permit. On a store without a [FIFO
+/// queue](crate::Capabilities::fair), clients take turns. A long wait is then likelier for a waiter that
+/// has a much higher latency than its rivals. It is also likelier for one that gets no release
+/// notifications, if the holders keep the key for 100 ms or more.
+///
+/// ## An oversubscribed key
+/// A key is *oversubscribed* if requests arrive faster than it can serve them, so that its oldest waiters
+/// keep giving up. A client then skips a waiter that is about to give up, if another one can use the key.
+/// For example, if 150 requests per second arrive for a key that can serve 40, about 40 get it shortly
+/// before their timeout, and the others fail with [`Error::NotAcquired`]. A caller without a timeout is
+/// still served.
+///
+/// lockkit also learns when callers are dropped, but only after the first ones, which may get the key too
+/// late to finish their work. With `stored_reentrancy=true`, every waiter with an `owner` polls while
+/// another client keeps the key for long, because its owner may be that holder. A re-entry through another
+/// client waits for such a poll.
+///
+/// ## A backlogged client
+/// On a FIFO store, a client is *backlogged* if it has more than 32 waiters for a key, or if they keep
+/// giving up while others arrive. It then keeps only a few places in the store's queue, and its oldest
+/// waiter gets each grant. That is one place, up to two per permit, or up to 32 in a chain. The order
+/// across clients returns when the client has no waiter left, and none has given up for about two timeouts.
+///
+/// - Callers that only time out behind one long holder keep their order.
+/// - Readers that can hold the key together each get their own place. On an oversubscribed key, such a
+///   group can pass up to 31 writers of its client, because fewer and larger groups leave more time for
+///   both.
+/// - Waiters share places if they have the same mode, `ttl`, `op_timeout`, `stop_margin` and label, and no
+///   `owner` or limit on attempts. Other waiters are held back too, but lose a place when they give up. A
+///   caller that waits for a permit can use only a place that was taken during its own call, which keeps
+///   its fencing token in order.
+/// - The events of such a caller can have two claim tokens: one in `Waiting`, and another in the event that
+///   ends its wait.
+///
+/// ## Chained claims
+/// On Redis, etcd and ZooKeeper, a client stores the claims of its next waiters directly behind its
+/// holder's. Each starts as soon as the guard before it is released, and has its own claim token, fencing
+/// token, TTL and label. Callers keep their order, unless an attempt stalls or fails.
+///
+/// - Only ordinary exclusive waits are chained. `try_acquire`, jobs, `lead`, and requests with `min_hold`,
+///   an `owner` or a limit on attempts wait for the store. So do all claims on Redis and ZooKeeper with
+///   `names=raw` or an empty `prefix`, which other libraries may share.
+/// - A chain ends unless its holder releases normally. After a loss, a ticket, or work that `max_hold` or a
+///   stop margin has ended, the next waiter waits for the store.
+/// - `inspect` can show the previous holder for about one round trip. Its `held_for` counts from when the
+///   claim was stored.
+/// - A forced release on Redis removes the whole chain. Its claims keep starting until the client finds
+///   out, about one round trip after the next release. Their fencing tokens are below that of the next
+///   holder.
 pub trait LockExt: DistributedLock {
     /// Acquires a lock, waiting up to the request's timeout (5 s by default).
     ///
@@ -88,6 +140,9 @@ pub trait LockExt: DistributedLock {
     /// # }).unwrap();
     /// ```
     ///
+    /// Steady traffic with the old limit can keep a caller with a new one out. While a key has permits, an
+    /// exclusive or shared acquire of it is a configuration error.
+    ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire). [`Error::Configuration`] if the holders still have another
     /// limit at the timeout.
@@ -99,7 +154,7 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Acquires all of several locks or none. The function [`all()`] describes the
-    /// details, and also accepts locks from different services.
+    /// details, and also accepts locks from different stores.
     ///
     /// Once the call has its first key, it tries the others together. If one is busy, it releases those
     /// that sort after it, and continues in order.
@@ -151,6 +206,26 @@ pub trait LockExt: DistributedLock {
     /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
     /// a zero timeout, each key is checked once. With a limit on [`attempts`](Request::attempts), the call
     /// polls, and the lowest limit applies to every key.
+    ///
+    /// # Two keys of one pool
+    /// Calling `any` twice can deadlock: each caller gets one key, and waits for a second that another
+    /// caller holds. To prevent that, let only one caller at a time collect its keys:
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit::{LockExt, Memory};
+    ///
+    /// let lock = Memory::new();
+    /// let gpus = || (0..4).map(|n| format!("gpu:{n}"));
+    /// let collect = |_guard| async {
+    ///     Ok::<_, lockkit::Error>((lock.any(gpus()).await?, lock.any(gpus()).await?))
+    /// };
+    /// let (first, second) = lock.with("gpu:collecting", collect).await??;
+    /// assert_ne!(first.key(), second.key());
+    /// # Ok::<(), lockkit::Error>(())
+    /// # }).unwrap();
+    /// ```
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire). [`Error::Configuration`], before any I/O, unless there are 1
@@ -259,6 +334,19 @@ pub trait LockExt: DistributedLock {
     /// early waits for the occurrence. A new or edited schedule skips occurrences from more than five
     /// minutes before its first call.
     ///
+    /// Missed occurrences are reported in an event and a log message, and two simultaneous calls can both
+    /// report them. Those from before a schedule's first call are not reported. A call that has waited runs
+    /// the latest occurrence, so waiters do not replay a backlog.
+    ///
+    /// # Changing a schedule
+    /// Returning to an earlier schedule is not an edit, so its latest occurrence runs if it has no success.
+    /// While a rollout has two schedules in use, the occurrences of both are due, and one that they share
+    /// runs once.
+    ///
+    /// To move from `once_per` to a schedule, keep the key, and call both at the scheduled time until the
+    /// rollout ends. A success of `once_per` counts for an occurrence if it was early by at most a tenth of
+    /// the schedule's interval, and a scheduled run counts for the period of its occurrence.
+    ///
     /// # Errors
     /// Same as [`once_per`](Self::once_per), except that the key is limited to 491 bytes, and that a
     /// record is implausible if it is after the next occurrence and more than five minutes ahead.
@@ -315,6 +403,9 @@ pub trait LockExt: DistributedLock {
     ///
     /// The record has a fixed size and stays until [`forget_job`](Self::forget_job), so do not put a
     /// date in the key.
+    ///
+    /// Use a schedule for calendar months. The boundaries of a 28-day period move through the month, so a
+    /// retry could run the job twice in one month.
     ///
     /// # Errors
     /// The error of `job`, or one of these, converted to `E`:
@@ -507,6 +598,14 @@ pub trait LockExt: DistributedLock {
     /// guard.release().await
     /// # }).unwrap();
     /// ```
+    ///
+    /// The call takes at most `op_timeout`. A ticket has these edge cases:
+    ///
+    /// - On Redlock, two concurrent calls can both fail, and the lock is then released.
+    /// - A ticket that is truncated within its key, or is from another store of the same kind, looks
+    ///   expired.
+    /// - If the original acquire was retried, a delayed request can create the lock again after its
+    ///   release, provided that the key is free. The ticket then works twice.
     ///
     /// # Errors
     /// - [`Error::Lost`]: the ticket has been used or has expired. A later holder is not affected.

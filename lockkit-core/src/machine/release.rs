@@ -3,6 +3,9 @@
 //! A claim that is released before `min_hold` has elapsed *lingers*: it stays in the store until
 //! then. A *sweep* repeats the release in case a timed-out request reaches the store late. It
 //! does so at increasing intervals, for as long as that request's lease could last.
+//!
+//! A release that finds no claim reports a loss, because the work may have run unprotected. The exception
+//! is a retry, where the earlier request may have removed the claim. `close` does not wait for a sweep.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,7 +20,7 @@ use admin::MemoryAdmin;
 use contender::MemoryContender;
 use shared::SharedStore;
 
-/// An in-memory lock service for clients within one process.
+/// An in-memory store for clients within one process.
 #[derive(Debug)]
 pub struct Memory {
     core: Core,

@@ -1,4 +1,4 @@
-//! The store that the clients of one in-memory service share.
+//! The state that the clients of one in-memory store share.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};

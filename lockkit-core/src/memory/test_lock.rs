@@ -33,6 +33,10 @@ use crate::util::Mutex;
 ///
 /// Let time pass with `tokio::time::sleep`. `tokio::time::advance` skips the renewals in between, like
 /// a paused process.
+///
+/// A dropped guard is released by a task, so await `release`, or sleep briefly, before you expect another
+/// client to find the key free. Subscribers such as `Metrics` still run on their own threads, in real time,
+/// so await [`Core::flush_events`] before you read metrics.
 #[derive(Debug, Clone)]
 pub struct TestLock {
     client: Arc<Memory>,

@@ -1,4 +1,7 @@
 //! Chooses the runtime whose connection carries a request, and detects when it has stalled.
+//!
+//! A tokio runtime without I/O or timers can be detected only by catching a panic, which the process's
+//! panic hook prints.
 
 use std::time::Duration;
 

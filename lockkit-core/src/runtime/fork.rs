@@ -2,6 +2,9 @@
 //!
 //! A fork copies only the calling thread, so the child must not use anything that depends on
 //! lockkit's threads. Every acquire and release checks for a fork first.
+//!
+//! A child that was created with `_Fork` or a raw `clone` is not detected. It shares the parent's
+//! connections, and must not use locks.
 
 use forkguard::Guard;
 

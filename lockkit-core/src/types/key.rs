@@ -65,6 +65,9 @@ impl Key {
     /// assert_eq!(key.redacted().to_string(), "migrate:postgres://app:***@db/shop");
     /// # Ok::<(), lockkit::Error>(())
     /// ```
+    ///
+    /// It recognizes the login of a URL, query parameters such as `password` and `access_token`, and
+    /// `password=` in a connection string. The store receives the exact key.
     pub fn redacted(&self) -> impl fmt::Display + Copy + '_ {
         Redacted(&self.0)
     }

@@ -11,8 +11,8 @@ use crate::util::redact;
 /// A caller-chosen identity that may re-enter a lock that it already holds.
 ///
 /// All callers that use the same value are the same owner, so choose a unique one, such as a
-/// request ID rather than a host name. On Redis, except Redlock, two processes with the same owner
-/// both hold the key. On every other backend, they exclude each other.
+/// request ID rather than a host name. Two clients with the same owner exclude each
+/// other, unless both are Redis clients with `stored_reentrancy=true`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Owner(Arc<str>);
 
@@ -290,6 +290,10 @@ impl Request {
     /// It does not help if the process is paused, the lock is released by force, or the store loses it.
     /// It does not delay a release that the caller asks for. A re-entry has the margin of the first
     /// request, and a [resumed](crate::LockExt::resume) lock that of the resuming client's settings.
+    ///
+    /// 1 % of the TTL is added for clock drift. A margin shortens the outage that a lock survives, and a
+    /// large one makes renewals more frequent. A lock that is a session or connection ends with its
+    /// process, so await [`close`](crate::LockExt::close) for longer than the margin before you exit.
     pub fn stop_margin(mut self, margin: Duration) -> Self {
         self.stop_margin = Some(margin);
         self

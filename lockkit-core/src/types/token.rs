@@ -1,4 +1,7 @@
 //! The identity of one claim.
+//!
+//! Each token comes straight from the operating system. A generator or buffer in the process would save a
+//! system call, but a restored snapshot of the machine would repeat its tokens.
 
 use std::fmt;
 

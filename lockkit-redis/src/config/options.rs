@@ -14,6 +14,11 @@ pub struct RedisOptions {
     pub prefix: String,
     /// How lock names are stored. Use [`Names::Raw`] to share locks with other libraries. Default:
     /// `None`, which encodes names and, if the prefix is empty, warns once when that changes one.
+    ///
+    /// Every raw name is accepted. Any string or hash under the prefix counts as a held lock, because it
+    /// cannot be told from another library's. `list` therefore shows the counter of Redisson's fenced lock,
+    /// and a forced release deletes even a cache entry. With raw names, it refuses a foreign key without an
+    /// expiry, so use `DEL` if that is a lock.
     pub names: Option<Names>,
     /// Whether grants carry a fencing token, which is the server's time in microseconds. Default:
     /// `true`.
@@ -29,6 +34,10 @@ pub struct RedisOptions {
     pub layout: Layout,
     /// How many replicas must confirm a write that grants or extends a claim; see
     /// [`RedisLock`](crate::RedisLock). Default: 0.
+    ///
+    /// Ordinary and forced releases do not wait, because losing one only keeps the key busy. If `detach` or
+    /// a release with `min_hold` is not confirmed, it fails, but the primary may keep the lock all the
+    /// same. A restarted replica can lose a confirmed write.
     pub wait_replicas: u32,
     /// How long to wait for the replicas' confirmation. Default: 100 ms.
     pub wait_timeout: Duration,

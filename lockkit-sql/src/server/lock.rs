@@ -37,6 +37,93 @@ use crate::server::strategy::version::VersionStrategy;
 /// - [`Strategy`] selects how locks are stored. The default is a table with one row per key.
 /// - Expiry uses the server's clock, read by the statement that grants or renews.
 /// - Rows may be deleted manually. The holder detects the loss within TTL/3.
+///
+/// # Checks
+/// A client warns about the same settings as `lockkit doctor` when it opens a connection, except about
+/// clocks and privileges. Its silence is no proof: it does not notice later changes on an open connection,
+/// and may skip a check on a slow server. With the requirement `failover-safe`, a check that times out
+/// fails the connection.
+///
+/// The client grants no lock, and creates no table, on these deployments. Holders still renew and release
+/// their locks, and record their jobs. A refused acquire repeats the check at most once per second.
+///
+/// | Finding | Deployment |
+/// | --- | --- |
+/// | `separate-stores` | Two hosts of the URL are separate primaries |
+/// | `duplicate-table` | PostgreSQL's default `search_path` gives users different lock tables. The clients of the oldest one continue |
+/// | `local-locks` | `for-update` or `advisory` on Galera or multi-primary Group Replication |
+/// | `table-definition` | A MySQL lock table lacks its unique key, or has an `AUTO_INCREMENT` column |
+/// | `table-engine` | A MySQL table's engine has no transactions, with `for-update` or in a multi-primary cluster. `BLACKHOLE` is refused with `table` and `version` too |
+///
+/// # Privileges
+/// - Without `INSERT`, new keys cannot be locked. Without `DELETE`, unused rows remain. `version` needs
+///   neither `DELETE` on its lock table nor a sequence. Without `UPDATE` on PostgreSQL's sequence, fencing
+///   tokens can decrease.
+/// - Without `PROCESS`, a MySQL client cannot check replication. It does not warn, but `failover-safe`
+///   fails, and every failover starts a grace period.
+/// - On MySQL and MariaDB, the tables may have triggers that do not change lockkit's columns.
+/// - Under row-level security, a report such as `inspect` or `jobs` fails if the user's policies show no
+///   rows. It warns if they have a condition, because it then covers only the visible keys. That does not
+///   fail `lockkit jobs --strict`, so that a tenant can check its own jobs.
+/// - A missing schema or database is a configuration error even for a report. So is a `search_path` without
+///   any schema that the user may use.
+///
+/// ## The table of watermarks
+/// If this table is missing and the client may not create it, jobs fail before their work starts, with the
+/// statement that creates it. A new process then has no grace period, and watermarks read as zero. A MySQL
+/// user with only table-level privileges cannot see that it is missing, and gets an error. `last_success`
+/// needs only `SELECT`, and only `forget_job` needs `DELETE`.
+///
+/// In PostgreSQL, it belongs in the lock table's schema. A client that creates it copies the lock table's
+/// owner and privileges, but later grants must name both tables. If you create it yourself, grant in the
+/// same transaction. The client warns if it cannot give it that owner, because `DROP OWNED` drops a
+/// short-lived user's tables.
+///
+/// # Connections
+/// A client that holds locks pings one connection about once per second, to notice a failure early. One
+/// that holds a lock or waits for one keeps two connections open. On MySQL and MariaDB, a client with
+/// waiters occupies a server thread in the state `User sleep`, which can briefly delay an `ALTER TABLE`.
+///
+/// An overdue request counts against `pool` until the server responds or shows that it is not running it.
+/// If the client cannot see the request, it waits for four minutes. That is so with `track_activities =
+/// off`, and after a credentials provider has changed the user name, unless the PostgreSQL user has
+/// `pg_read_all_stats`.
+///
+/// If the server is nearby, `close` waits up to 0.5 s for connections that are still in use. The server
+/// counts an aborted connection if the process is killed, or exits while one is in use. That includes a
+/// waiter's notification connection, for up to 250 ms after `close` on MySQL and MariaDB, and for a round
+/// trip on PostgreSQL.
+///
+/// # Failures
+/// - The client retries deadlocks and serialization failures.
+/// - PostgreSQL's warnings can stop `tracing` from forwarding its events to a `log` logger that is installed
+///   later, so install that before you connect.
+/// - A row that another transaction has locked fails only the requests for its key, and occupies one
+///   connection of each client. Writes that were sent before the client noticed keep theirs for 1 to 2 s.
+/// - After a switchover, calls that only read can return outdated data from the former primary until it has
+///   refused a write. They can also reach a replica while the primary is slow to connect.
+/// - If two hosts accept writes, a client can switch between them and lose its locks.
+/// - The client warns when it reconnects to another PostgreSQL, Galera or Group Replication cluster. With
+///   `failover-safe`, it refuses such a cluster until you restart it, unless that has the address of the
+///   old one. It does not detect a failover to an unrelated standalone MySQL or MariaDB server.
+/// - A node of a multi-primary cluster that lags by more than `op_timeout` is unavailable.
+///
+/// ## Proxies
+/// Requests start with `/*NO LOAD BALANCE*/`, which Pgpool-II obeys. If another proxy sends a client's
+/// first grant to a replica, that grant fails with a configuration error. On MySQL and MariaDB, a new
+/// connection and the read of a job's record fail on a read-only replica, and so does a wait for an
+/// advisory lock. `inspect` and `list` can return stale results there, and `version` can report a released
+/// key as busy. Such reads do not affect mutual exclusion.
+///
+/// A MySQL proxy may keep a connection across a failover. The client compares the `server_id` of each
+/// grant, renewal and watermark with that of the connection's handshake, and reconnects if they differ. In
+/// a Galera or Group Replication cluster, any node counts.
+///
+/// # Fencing tokens
+/// Tokens follow the server's time in microseconds, about 1.8e15. They keep increasing after a failover, a
+/// restore or a deletion, provided that the clock is then ahead of the last token. MySQL and MariaDB keep
+/// the counter in the key's row. Every strategy except `version` deletes unused rows, so on these servers a
+/// clock that steps back can lower a key's next token.
 #[derive(Clone)]
 pub struct SqlLock {
     core: Core,
@@ -95,6 +182,9 @@ impl SqlLock {
     ///
     /// The pool's `after_connect` hook does not run on the client's connections: if it sets
     /// `search_path`, set [`SqlOptions::schema`].
+    ///
+    /// If the pool's options come to name another database, the client follows, warns, and loses the locks
+    /// that it does not find there.
     ///
     /// # Errors
     /// As [`from_url`](Self::from_url).

@@ -25,7 +25,7 @@ use crate::sqlite::notify::{Notifier, SUPPORTS_NOTIFICATIONS};
 use crate::sqlite::strategy::renewal::{BatchRenewer, Renewals};
 use crate::sqlite::strategy::row_claim::RowClaim;
 
-/// Locks in a SQLite file, for the processes of one machine. This is the default backend.
+/// Locks in a SQLite file, for the processes of one machine.
 ///
 /// Clones share the same connections.
 ///
@@ -41,6 +41,14 @@ use crate::sqlite::strategy::row_claim::RowClaim;
 ///   key can be acquired, renewed or released, and holders lose their locks at their deadlines.
 /// - The file uses write-ahead logging, except that [`from_pool`](Self::from_pool) keeps the
 ///   application's journal mode.
+///
+/// While another connection has locked the file, a renewal waits for it until the lease ends, and an
+/// acquire until its `timeout`. Any other request fails after `op_timeout`.
+///
+/// A process crash loses no commit. A power failure can lose the last commits, but not a job's record or
+/// the order of fencing tokens. An actual power failure is untested. Fencing tokens are at least the Unix
+/// time in microseconds, so after a restore or deletion of the file, they keep increasing only if the clock
+/// is ahead of the last one.
 #[derive(Clone)]
 pub struct SqliteLock {
     core: Core,
@@ -53,6 +61,10 @@ impl SqliteLock {
     /// Creates a client for `sqlite:path`, `sqlite://path` or `sqlite:///absolute/path`. The path
     /// is percent-decoded. The parameters are [`Settings::PARAMETERS`] and those of
     /// [`SqliteOptions`]. The file is opened on first use.
+    ///
+    /// `names`, `cache`, `connection_limit`, `pool_timeout`, `socket_timeout` and `check_same_thread` have
+    /// no effect. `mode=ro`, `mode=memory`, `immutable=true`, `nolock` and any `vfs` but the default would
+    /// break locking, and are errors. With `mode=rw`, a missing table is still created.
     ///
     /// # Errors
     /// [`Error::Configuration`] for an invalid path or parameter.
@@ -90,6 +102,8 @@ impl SqliteLock {
     /// opens its own connections. An exhausted pool could otherwise delay a renewal and lose the
     /// lock, and lockkit needs a short busy timeout. The journal mode and durability are unchanged.
     /// The locking mode must be `NORMAL`, or the first use fails.
+    ///
+    /// A custom VFS must have file locks, or other processes are not excluded.
     ///
     /// # Errors
     /// [`Error::Configuration`] if the pool's database is in memory or read-only, or if the table

@@ -3,6 +3,7 @@
 use zookeeper_client::{Acls, Client, CreateMode, Error as ZkError, MultiWriteError};
 
 use crate::error::{RequestResult, access_denied, classify_create};
+use crate::session::quorum::ANY_VERSION;
 use crate::store::Store;
 
 /// The permissions that the second to fourth operations of the probe need from the `acl` option.
@@ -55,7 +56,6 @@ impl Store {
     /// Sends a transaction that creates, reads and deletes a lock node and a claim's node. The
     /// server checks permissions, but the last operation always fails, so nothing changes.
     async fn send_probe(&self, zk: &Client, parent: &str) -> Result<(), MultiWriteError> {
-        const ANY_VERSION: i32 = -1;
         let lock = format!("{parent}/lockkit-probe");
         let claim = format!("{lock}/claim");
         // An inherited ACL has these permissions for every user who may create a lock node.

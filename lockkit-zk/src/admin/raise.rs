@@ -13,9 +13,8 @@ use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, MultiWri
 
 use super::watermark::values;
 use crate::error::{RequestResult, classify_create};
+use crate::session::quorum::ANY_VERSION;
 use crate::store::{Store, nodes};
-
-const ANY_VERSION: i32 = -1;
 
 /// A value for the watermark whose container is `path`.
 struct Raise {
@@ -120,7 +119,8 @@ impl Store {
             Ok(values(&children).collect())
         };
         // The server processes the listings after the transaction, which is sent first.
-        let (refusal, listed) = tokio::join!(biased; self.commit(zk, raises, &steps), join_all(raises.iter().map(list)));
+        let commit = self.commit(zk, raises, &steps);
+        let (refusal, listed) = tokio::join!(biased; commit, join_all(raises.iter().map(list)));
         match refusal? {
             None | Some(Refusal { error: ZkError::NodeExists | ZkError::NoNode, .. }) => {
                 listed.into_iter().collect()
@@ -164,8 +164,10 @@ impl Store {
         let sent = SystemTime::now();
         let committed = transaction.commit();
         // The response to a transaction lacks the server's time.
-        let timed = created.last().filter(|_| self.last_seen.is_clock_due());
-        let stat = timed.map(|(node, _)| zk.check_stat(node));
+        let stat = match created.last() {
+            Some((node, _)) if self.last_seen.is_clock_due() => Some(zk.check_stat(node)),
+            _ => None,
+        };
         let committed = committed.await;
         for read in reads {
             read.finish().await?;

@@ -113,9 +113,11 @@ fn has_changed(states: &mut StateWatcher) -> bool {
     states.changed().now_or_never().is_some()
 }
 
+/// Makes the version check of a transaction test only that the node exists.
+pub(crate) const ANY_VERSION: i32 = -1;
+
 /// Commits a transaction that changes nothing, so it triggers no watch and needs no permission.
 pub(crate) async fn commit_no_op(zk: &Client, path: &str) -> Result<(), ZkError> {
-    const ANY_VERSION: i32 = -1;
     let mut transaction = zk.new_multi_writer();
     transaction.add_check_version(path, ANY_VERSION)?;
     match transaction.commit().await {

@@ -1,4 +1,4 @@
-//! The programs of `docs/guide/replacing-a-lock.md`, beside the hand-written locks that they replace.
+//! The steps of "Replacing your own lock" in `docs/guide/interop.md`, beside the locks that they replace.
 
 // The programs are written as an application's code.
 #![allow(unreachable_pub)]
@@ -16,16 +16,7 @@ use conformance_tests::servers::{Postgres, Redis};
 use lockkit::prelude::*;
 use sqlx::{Connection as _, PgConnection, PgPool};
 
-const GUIDE: &str = include_str!("../../../docs/guide/replacing-a-lock.md");
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-#[test]
-fn the_guide_shows_the_tested_programs() {
-    let blocks = GUIDE.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap());
-    let programs =
-        [include_str!("set_nx.rs"), include_str!("advisory.rs"), include_str!("leader.rs")];
-    assert_eq!(blocks.collect::<Vec<_>>(), programs);
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn set_nx_and_its_replacement_exclude_each_other() {

@@ -213,7 +213,7 @@ impl Kubernetes {
 fn require(program: Program) -> Result<()> {
     program.find().map(drop).map_err(|_| {
         ServerError::new(format!(
-            "`{}` is missing; it is in conda-forge's package `{PACKAGE}` (see docs/internals/testing.md)",
+            "`{}` is missing; it is in conda-forge's package `{PACKAGE}` (see CONTRIBUTING.md)",
             program.name
         ))
     })

@@ -7,6 +7,10 @@
 //! The first member of the queue is the *leader*: it lets the tasks that are
 //! ready join, and then sends the batch from its own future. The engine polls that future to
 //! completion, and hands it off to the background runtime if its caller is slow.
+//!
+//! Acquires or releases form a batch once five are pending, and no request is delayed to fill one. On SQL,
+//! a batch also shows which keys are busy, so it answers `try_acquire` too. On Redis and etcd, an acquire
+//! of a busy key is repeated as a separate request, and `try_acquire` is never batched.
 
 mod queue;
 mod renewal;

@@ -63,6 +63,9 @@ impl fmt::Debug for Credentials {
 /// - If it fails, panics or takes more than half of `connect_timeout`, the client warns and uses
 ///   the previous credentials. If there are none, or the server rejects them, the request fails with
 ///   [`Error::Unavailable`](crate::Error::Unavailable) and is retried as usual.
+///
+/// A provider does not apply to Redis sentinels, which have their own accounts, or to an application's own
+/// etcd or ZooKeeper client. A `password_file` that cannot be read is treated like a provider that fails.
 #[async_trait]
 pub trait CredentialsProvider: Send + Sync + 'static {
     /// Returns credentials that are valid now.

@@ -3,6 +3,10 @@
 //! A URL has the form `scheme:rest?name=value&name=value`. The backend interprets `rest`, for
 //! example as a path or a list of hosts. Error messages quote the scheme and parameter names, but
 //! not unparsed text, which may contain a password.
+//!
+//! lockkit splits URLs itself, because the `url` crate rejects host lists such as `h1:2379,h2:2379`. It
+//! also checks the names of parameters, because the drivers ignore unknown ones, including a misspelled
+//! `sslmode`.
 
 mod authority;
 mod connections;

@@ -23,10 +23,10 @@ use crate::util::redact;
 /// Each key takes up to 4 kB from the start of the call.
 pub(crate) const MAX_KEYS: usize = 10_000;
 
-/// Acquires all of several locks or none, possibly from different lock services.
+/// Acquires all of several locks or none, possibly from different stores.
 ///
 /// Takes unpolled futures from `acquire`, `shared` or `permit`, and runs them one after another. For a
-/// single service, use [`LockExt::all`](crate::LockExt::all), which acquires free keys together.
+/// single store, use [`LockExt::all`](crate::LockExt::all), which acquires free keys together.
 ///
 /// ```
 /// # use lockkit_core as lockkit;
@@ -42,8 +42,8 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// # }).unwrap();
 /// ```
 ///
-/// The locks are acquired in sorted order: by key, then by [service name](crate::Core::name). This
-/// prevents deadlock, provided that all callers use the same service names and hold no other locks.
+/// The locks are acquired in sorted order: by key, then by [client name](crate::Core::name). This
+/// prevents deadlock, provided that all callers use the same client names and hold no other locks.
 /// A migration has the name of its old store, unless it is given one.
 ///
 /// The shortest non-zero timeout limits the total wait. Within it, a request with a zero timeout gets
@@ -56,7 +56,7 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// Returns the error of the first acquire that fails, and releases the other locks in the
 /// background. In addition:
 /// - [`Error::Configuration`], before any I/O, if there are more than 10,000 keys or more than the
-///   client has connections for, if a key of one service is requested twice, or if a future has
+///   client has connections for, if a key of one client is requested twice, or if a future has
 ///   already been polled.
 /// - [`Error::Lost`] if one lock is lost while waiting for another.
 ///
@@ -219,7 +219,7 @@ fn shortest_timeout(members: &[Member]) -> Option<Duration> {
 fn duplicate_key_error(acquire: &Acquire) -> Error {
     let (key, name) = acquire.target().map_or(("", ""), |(key, name)| (key.as_str(), name));
     Error::configuration(format!(
-        "key `{}` of `{name}` is requested twice in one call; if these are two lock services, \
+        "key `{}` of `{name}` is requested twice in one call; if these are two stores, \
          give them different names (`Core::set_name`)",
         redact(key).escape_debug()
     ))

@@ -14,11 +14,14 @@
 //   decision               the pure function that decides about a call
 //   record                 a job's watermarks
 //   names, attempt, selection, schedule   stored formats and the calendar
+//   cron                   the syntax of a schedule
 
 mod attempt;
 #[cfg(feature = "schedule")]
 pub(crate) mod calendar;
 mod call;
+#[cfg(feature = "schedule")]
+mod cron;
 mod decision;
 mod holder;
 pub(crate) mod list;

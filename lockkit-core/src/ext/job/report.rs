@@ -1,6 +1,20 @@
 //! The events and warnings of jobs.
 //!
 //! A client keeps each distinct warning, so none of them contains a time.
+//!
+//! None of these mistakes stops a job:
+//!
+//! - **The host's clock differs from the store's by two minutes or more**, so jobs run at the wrong time.
+//!   That is not detected on etcd, nor on Redis before 6.2 or without `INFO`. A clock that steps after the
+//!   client has connected is detected only on Kubernetes.
+//! - **A host whose clock is two minutes or more ahead has run the job**, so that occurrence does not run
+//!   again. That is detected only by another host's call while the recorded run is still two minutes in its
+//!   future.
+//! - **The hosts have different time zone data.** A run then counts for the nearest occurrence within three
+//!   hours, and its retry gets the first host's `scheduled_at`. A difference that moves a run exactly onto
+//!   another occurrence is not detected.
+//! - **Two jobs share one key**, so the success of one skips the earlier occurrences of the other. That is
+//!   not detected for periods, nor during the first days, when it looks like a rollout.
 
 use std::time::Duration;
 

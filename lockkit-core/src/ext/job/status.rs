@@ -1,4 +1,8 @@
 //! What the record of a job shows to an operator.
+//!
+//! A running attempt of a connection-held SQL lock cannot be told from another holder. After an attempt has
+//! crashed, any exclusive holder is therefore mistaken for it. With MySQL's `advisory`, that includes the
+//! brief lock of `lockkit jobs`.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -11,6 +11,20 @@
 //!
 //! A claim's first release request is never discarded, because a claim on a lease or session that other
 //! claims keep alive would not expire.
+//!
+//! Renewals go first, then releases and job records, and then acquires. Among acquires, the newest goes
+//! first, so that some callers succeed instead of all of them timing out. A caller with a long timeout
+//! still gets its turn, and the waiters of one key keep their order.
+//!
+//! # Limits
+//! - **A new client does not know the store's capacity.** It sends up to 256 acquires before the first
+//!   response. If the store needs longer than the callers' timeout for those, some of them fail while the
+//!   client adapts. If it needs longer than a third of the TTL, that burst can also cost a held lock.
+//! - **Each client limits only its own requests.** Many clients still use a small store's capacity
+//!   together, but a request can then wait in the store for most of the callers' timeout.
+//! - **A rise in both load and latency looks like an overload.** The client then refuses some calls until
+//!   it has measured the new latency. If an acquire takes nearly all of the callers' timeout, or a sixth of
+//!   the TTL, the client stays at a few pending acquires until the load falls.
 
 mod budget;
 mod measurements;

@@ -3,6 +3,10 @@
 //! A seed determines a whole schedule: options, network faults, pauses, crashes and cancellations.
 //! Assertions name the guarantee in `docs/reference/guarantees.md` that they check. To replay a failure with a
 //! trace, run this test with `LOCKKIT_SIMULATION_SEED` set.
+//!
+//! ```sh
+//! LOCKKIT_SIMULATION_SEED=7 cargo test -p lockkit-core --lib guarantees_hold_in_every -- --nocapture
+//! ```
 
 mod chain_checks;
 mod checks;

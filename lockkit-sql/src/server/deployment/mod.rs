@@ -2,6 +2,22 @@
 //!
 //! Every check yields a [`Finding`]. Connect warnings, `Require` and `lockkit doctor` all read the
 //! same findings.
+//!
+//! The check of replication passes under these conditions:
+//!
+//! - **PostgreSQL:** every standby is synchronous (not just `potential`) or in an `ANY` quorum. An inactive
+//!   physical slot counts as a standby. `synchronous_commit` is not `local`, nor `off` behind a pooler. If
+//!   a WAL archiver or a logical consumer is connected, `synchronous_standby_names` lists the standbys by
+//!   name. An archiver is mistaken for a standby unless it is named `pg_receivewal` or
+//!   `barman_receive_wal`.
+//! - **MySQL and MariaDB:** every reader of the binary log, including change data capture, is currently
+//!   semi-synchronous, and the primary is not itself a replica. A writable replica is only a warning,
+//!   unless the URL also lists its source, because it looks like the active server of an active-passive
+//!   pair.
+//!
+//! `lockkit doctor` cannot identify replicas, so it compares the number of read-only hosts with the
+//! primary's number of replicas. Its verdict is unknown if the URL has more, or if one belongs to another
+//! cluster.
 
 pub(super) mod identity;
 pub(crate) mod incarnation;

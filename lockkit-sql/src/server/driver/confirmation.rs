@@ -8,6 +8,12 @@
 //! A commit that is only slow is confirmed like any other. Behind a pooler, `client_min_messages`
 //! is known only from the time of connecting. A client that can see neither the warning nor the
 //! standbys' positions only requires that enough WAL senders are connected.
+//!
+//! A client that cannot confirm a commit of 1 s or longer warns, or fails the request under
+//! `failover-safe`. On MariaDB, confirmation costs a round trip and needs a connected semi-synchronous
+//! replica. It relies on the server to count a killed wait in `Rpl_semi_sync_master_no_tx`, as version
+//! 10.11.19 does. A refused try needs no replica, and writes nothing to the binary log unless
+//! `binlog_format` is `STATEMENT`.
 
 use std::future::poll_fn;
 use std::pin::pin;

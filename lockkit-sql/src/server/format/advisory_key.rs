@@ -37,7 +37,7 @@ pub(crate) fn arguments(number: &str, is_pair: bool) -> String {
 /// The first 64 bits of a hash. Keys that collide block each other, but remain safe: fencing tokens
 /// are stored under the full key.
 ///
-/// FROZEN: do not change. `docs/backends/sql-connections.md` has the equivalent SQL.
+/// FROZEN: do not change. `docs/reference/stored-formats.md` has the equivalent SQL.
 pub(crate) fn number(table: &TableName, key: &Key) -> i64 {
     let hash = Md5::new_with_prefix(table.as_str()).chain_update(":").chain_update(key.as_str());
     let hash = hash.finalize();
@@ -46,7 +46,7 @@ pub(crate) fn number(table: &TableName, key: &Key) -> i64 {
 
 /// The name for MySQL's `GET_LOCK`, which may be case-insensitive and limited to 64 characters.
 ///
-/// FROZEN: do not change. `docs/backends/sql-connections.md` has the equivalent SQL.
+/// FROZEN: do not change. `docs/reference/stored-formats.md` has the equivalent SQL.
 pub(crate) fn name(table: &TableName, key: &Key) -> String {
     mysql_name(number(table, key))
 }

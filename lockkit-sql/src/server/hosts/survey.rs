@@ -1,4 +1,7 @@
 //! Connects to every host of a URL, and checks its configuration.
+//!
+//! A client waits up to 500 ms for the hosts before its first grant. The comparison changes no row, so a
+//! host that rejects only actual changes counts as a primary.
 
 use std::sync::Arc;
 use std::time::Duration;

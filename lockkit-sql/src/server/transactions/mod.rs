@@ -27,6 +27,17 @@
 //!
 //! With another driver or version of sqlx, use [`fencing`], which works on the same table.
 //!
+//! A snapshot is never stale at READ COMMITTED. On MySQL and MariaDB, it is not stale at REPEATABLE READ
+//! either if the call precedes the transaction's first `SELECT`.
+//!
+//! The functions prepare no statement in PostgreSQL, so they work behind a pooler in transaction mode. Your
+//! own queries may need sqlx's `persistent(false)` there. The URL's `schema=` does not apply to their
+//! table. Delete a key's rows only when no open transaction can use the key, and no client with an older
+//! token may still write.
+//!
+//! The examples `released_before_commit` and `late_writer` of `lockkit-sql` show what goes wrong without
+//! these functions.
+//!
 //! `lock_in_transaction` locks a row, because MySQL has nothing like `pg_advisory_xact_lock`.
 
 mod mysql;
@@ -119,6 +130,23 @@ pub async fn lock_all_in_transaction<T: Transaction>(
 ///
 /// MySQL and MariaDB can only set that limit for a whole session. Unless the session already has a
 /// stricter one, its connection is therefore closed after the transaction, and the pool replaces it.
+///
+/// A transaction is not idle if it keeps sending statements, runs a long one, or stops in the middle of a
+/// request or result. Run the work in [`Guard::with`], and set the server's statement and network timeouts.
+/// A MySQL proxy may not apply the limit, or may keep the server's session active. Blocked successors fail
+/// after `lock_timeout`, which has no limit by default, or `innodb_lock_wait_timeout`.
+///
+/// ```
+/// # mod lockkit { pub use {lockkit_core::Guard, lockkit_sql as sql}; }
+/// use lockkit::sql::transactions::begin_fenced;
+///
+/// async fn restock(pool: &sqlx::PgPool, guard: &lockkit::Guard) -> Result<(), Box<dyn std::error::Error>> {
+///     let mut tx = begin_fenced(pool, guard).await?; // Fails if a later holder has written.
+///     sqlx::query("UPDATE stock SET quantity = 9 WHERE article = 7").execute(&mut *tx).await?;
+///     Ok(tx.commit().await?)
+/// }
+/// # fn main() {}
+/// ```
 ///
 /// # Errors
 /// [`Error::Lost`] if the lock has been lost or a newer holder has written.

@@ -1,6 +1,9 @@
 //! The stored format: schemas, fencing tokens and the statements that maintain them.
 //!
 //! Their meaning is FROZEN, because processes of different lockkit versions share one file.
+//!
+//! Each claim or intent marker of `table` is a row. A release deletes the row, and active clients delete
+//! expired ones. With `version`, each key has one permanent row, as on the servers.
 
 pub(crate) mod baseline;
 pub(crate) mod batch;

@@ -172,7 +172,7 @@ async fn only_advisory_refuses_raw_names() {
 
 /// The documented call of `function`, for the lock whose `TABLE:KEY` is the SQL literal `literal`.
 fn documented(function: &str, literal: &str) -> String {
-    let mut lines = include_str!("../../../../docs/backends/sql-connections.md").lines();
+    let mut lines = include_str!("../../../../docs/reference/stored-formats.md").lines();
     let line = lines.find(|line| line.starts_with(&format!("SELECT {function}("))).unwrap();
     let call = line.strip_prefix("SELECT ").unwrap().strip_suffix(';').unwrap();
     call.replace(&format!("'lockkit_rows:{KEY}'"), literal)

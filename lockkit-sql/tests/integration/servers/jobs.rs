@@ -5,7 +5,10 @@ use std::time::Duration;
 use conformance_tests::servers::{Data, PgBouncer, Postgres};
 use futures_util::future::try_join_all;
 use lockkit_core::{Error, JobOutcome, Key, LockExt, Request, Result};
-use lockkit_sql::{SqlLock, Strategy, mysql_schema, postgres_schema};
+use lockkit_sql::{
+    SqlLock, Strategy, mysql_schema, mysql_watermark_schema, postgres_schema,
+    postgres_watermark_schema,
+};
 
 use crate::common::server::*;
 
@@ -72,24 +75,22 @@ async fn a_pinned_lock_needs_one_spare_connection_behind_a_pooler() {
     grant(&lock, KEY).await.release().await.unwrap();
 }
 
-/// Runs the statements of the manual's section on watermarks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_documented_statements_let_a_restricted_user_run_jobs() {
-    let manual = include_str!("../../../../docs/backends/sql.md").replace("user_name", "app");
-    let section = manual.split("### Watermarks").nth(1).unwrap();
-    let statements: Vec<_> = section.split("```").nth(1).unwrap()[3..].split(';').collect();
+async fn the_table_of_watermarks_lets_a_restricted_user_run_jobs() {
     for db in Db::start_both() {
         // In MariaDB, every user has all privileges on the database `test`.
         let (url, prefix, schema, create) = match db {
             Db::Postgres(_) => {
                 let schema = postgres_schema(Strategy::Table, None).unwrap();
                 let grant = "GRANT USAGE, UPDATE ON SEQUENCE lockkit_claims_fence TO app;";
-                (db.url().replace("postgres@", "app@"), "", schema + grant, statements[0])
+                let create = postgres_watermark_schema(Strategy::Table, None).unwrap();
+                (db.url().replace("postgres@", "app@"), "", schema + grant, create)
             }
             Db::MariaDb(_) => {
                 db.sql("CREATE DATABASE locks");
                 let url = db.url().replace("root@", "app@").replace("/test", "/locks");
-                (url, "USE locks; ", mysql_schema(Strategy::Table, None).unwrap(), statements[1])
+                let create = mysql_watermark_schema(Strategy::Table, None).unwrap();
+                (url, "USE locks; ", mysql_schema(Strategy::Table, None).unwrap(), create)
             }
         };
         let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON lockkit_claims TO app";
@@ -101,7 +102,8 @@ async fn the_documented_statements_let_a_restricted_user_run_jobs() {
         let error = result.unwrap_err();
         assert!(error.to_string().contains("CREATE TABLE"), "{error}");
 
-        db.sql(&format!("{prefix}{create}; {}", statements[2]));
+        let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON lockkit_claims_watermarks TO app";
+        db.sql(&format!("{prefix}{create} {grant}"));
         assert_runs_once(&lock, KEY).await;
         assert!(lock.forget_job(&Key::new(KEY).unwrap()).await.unwrap());
         assert!(lock.administer().list_watermarks("").await.unwrap().is_empty());

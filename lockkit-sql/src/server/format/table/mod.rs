@@ -4,6 +4,10 @@
 //! one record per claim, `token ends since fence label;` (claim token, expiry, grant time, fencing
 //! token, label), with `ends` at offset 33 and `fence` at offset 67. A row whose `ends` column is 0
 //! is free, regardless of its records.
+//!
+//! Labels are hex-encoded. In MySQL, a released row can keep its last claim. Clients delete a free row only
+//! once its last grant is 10 s old. A waiting writer blocks new readers with an *intent marker*, which
+//! expires 2 s after the writer last refreshed it.
 
 pub(crate) mod mysql;
 pub(crate) mod mysql_batch;
