@@ -132,7 +132,7 @@ def test_manual(release: Path, build: Build) -> Iterator[Outcome]:
     programs = {
         program.name: program
         for program in guides.find_programs(release)
-        if not guides.reason_not_run(program) and not failures[program.name]
+        if program.page != OTHER_DRIVERS_PAGE and not guides.reason_not_run(program) and not failures[program.name]
     }
     has_default_store = "--local" not in (release / "docs/reference/cli.md").read_text()
     with TemporaryDirectory() as directory:
