@@ -3,11 +3,8 @@
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
 const GUIDE: &str = include_str!("../../../docs/internals/writing-a-backend.md");
-const CODE: [&str; 3] = [
-    include_str!("../src/lib.rs"),
-    include_str!("../src/main.rs"),
-    include_str!("suite.rs"),
-];
+const CODE: [&str; 3] =
+    [include_str!("../src/lib.rs"), include_str!("../src/main.rs"), include_str!("suite.rs")];
 
 #[test]
 fn the_guide_shows_code_that_passes_the_suite() {
