@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use conformance_tests::servers::Etcd;
 use lockkit_core::LockExt;
@@ -12,7 +13,12 @@ use super::counters::Counters;
 use super::fixture::*;
 
 /// Measures `count` hand-overs between tasks of `clients`, which queue again after each release.
-async fn measure_tasks(clients: usize, contenders: usize, count: usize) -> Counters {
+async fn measure_tasks(
+    clients: usize,
+    contenders: usize,
+    count: usize,
+    hold: Duration,
+) -> Counters {
     let server = Etcd::start().unwrap();
     let holder = client(&url(&server));
     let clients: Vec<_> = (0..clients).map(|_| client(&url(&server))).collect();
@@ -31,6 +37,9 @@ async fn measure_tasks(clients: usize, contenders: usize, count: usize) -> Count
                     // Keep holding the lock until the counters have been read.
                     let _ = done.send(guard).await;
                     return;
+                }
+                if !hold.is_zero() {
+                    tokio::time::sleep(hold).await;
                 }
                 guard.release().await.unwrap();
             }
@@ -60,8 +69,11 @@ async fn measure_tasks(clients: usize, contenders: usize, count: usize) -> Count
 #[ignore = "full tier: slow"]
 async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
     const COUNT: u64 = 300;
-    let few = measure_tasks(8, 8, COUNT as usize).await;
-    let many = measure_tasks(64, 64, COUNT as usize).await;
+    // If a task's predecessor changes, its client keeps the former watch for 50 ms. That watch wakes no
+    // waiter, but the server counts its events, so a round of the queue must take longer.
+    const HOLD: Duration = Duration::from_millis(10);
+    let few = measure_tasks(8, 8, COUNT as usize, HOLD).await;
+    let many = measure_tasks(64, 64, COUNT as usize, HOLD).await;
     println!("{COUNT} hand-overs: with 8 {few:?}, with 64 {many:?}");
     for cost in [few, many] {
         // One release by the initial holder, and one per hand-over.
@@ -85,7 +97,7 @@ async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_reuse_watches() {
     const COUNT: u64 = 100;
-    let cost = measure_tasks(1, 4, COUNT as usize).await;
+    let cost = measure_tasks(1, 4, COUNT as usize, Duration::ZERO).await;
     assert!(cost.watches <= COUNT * 9 / 5, "too few watches were reused: {cost:?}");
 }
 
