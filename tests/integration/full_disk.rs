@@ -125,9 +125,11 @@ fn zookeeper() {
 fn postgres() {
     let Some(disk) = SmallDisk::for_test("full_disk::postgres", 256).unwrap() else { return };
     let server = Postgres::start().unwrap();
+    // The full disk stops the server, and the grace period after its restart lasts for the URL's `ttl`.
+    let url = format!("{}?ttl={}s", server.url(), TTL.as_secs());
     println!(
         "{:?}",
-        run_with_full_disk(&disk, &server.url(), Some(server.process()), || {
+        run_with_full_disk(&disk, &url, Some(server.process()), || {
             let _ = server.sql("SELECT pg_switch_wal()");
         })
     );
