@@ -37,6 +37,29 @@ async fn no_waiter_takes_an_outage_for_a_busy_key() {
     }
 }
 
+/// A waiter can arrive, and even time out, before the one ahead of it has sent its attempt.
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_not_busy_however_the_calls_arrive() {
+    for fault in [Fault::Refuse, Fault::Hang] {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let fixture = fixture();
+            fixture.faulty.all(&fault);
+            let mut calls = Vec::new();
+            for _ in 0..20 {
+                let request = Request::new("k").timeout(MS(rng.u64(20..500)));
+                calls.push(tokio::spawn(fixture.faulty.acquire(request)));
+                sleep(MS(if rng.bool() { 0 } else { rng.u64(0..200) })).await;
+            }
+
+            for call in calls {
+                let error = call.await.unwrap().unwrap_err();
+                assert_eq!(error.reason(), "unavailable", "{fault:?}, seed {seed}: {error}");
+            }
+        }
+    }
+}
+
 /// The waiters have seen a holder, which may have released the key since.
 #[tokio::test(start_paused = true)]
 async fn an_outage_outdates_an_earlier_refusal() {
@@ -78,6 +101,23 @@ async fn waiters_are_busy_on_a_healthy_or_slow_store() {
             assert!(error.is_busy(), "{latency:?}: {error}");
         }
     }
+}
+
+/// The waiter that times out has seen no response, because the key has just passed to another one.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_behind_its_own_client_is_busy_during_a_hand_over() {
+    let fixture = fixture();
+    let holder = fixture.faulty.acquire("k").await.unwrap();
+    let next = tokio::spawn(fixture.faulty.acquire("k"));
+    sleep(MS(50)).await;
+    let last = tokio::spawn(fixture.faulty.acquire(Request::new("k").timeout(MS(200))));
+    sleep(MS(190)).await;
+    fixture.faulty.all(&Fault::DelayAnswer(MS(50)));
+    drop(holder);
+
+    let error = last.await.unwrap().unwrap_err();
+    assert!(error.is_busy(), "{error}");
+    assert!(next.await.unwrap().is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,6 +18,8 @@ pub(super) struct Health {
     last_error: Option<Arc<Error>>,
     /// Since when attempts have been in flight, or waiting for admission, without any response.
     unanswered_since: Option<BootInstant>,
+    /// When one of the client's own claims has last stopped holding the key.
+    held_until: Option<BootInstant>,
 }
 
 impl Health {
@@ -28,6 +30,10 @@ impl Health {
     pub(super) fn on_pending_attempt(&mut self, sent: BootInstant) {
         let since = self.last_response.map_or(sent, |response| response.max(sent));
         self.unanswered_since.get_or_insert(since);
+    }
+
+    pub(super) fn on_end_of_hold(&mut self, now: BootInstant) {
+        self.held_until = Some(now);
     }
 
     pub(super) fn on_failure(&mut self, error: Arc<Error>) {
@@ -56,15 +62,22 @@ impl Health {
         is_overdue.then(|| Arc::new(unresponsive(silence)))
     }
 
-    /// The error for a waiter that has `arrived` at that time, if it has spent its whole wait behind
-    /// attempts of which none has had a response yet.
+    pub(super) fn has_unanswered_attempt(&self) -> bool {
+        self.unanswered_since.is_some()
+    }
+
+    /// The error for a waiter that has `arrived` at that time, if no attempt has had a response yet and
+    /// nothing else explains its wait. A holder of its own client does, and so does a pause for rivals that
+    /// lasts until `pause_end`.
     pub(super) fn lack_of_response(
         &self,
         now: BootInstant,
         arrived: BootInstant,
+        pause_end: BootInstant,
     ) -> Option<Arc<Error>> {
-        let since = self.unanswered_since?;
-        let has_no_evidence = self.last_response.is_none() && since <= arrived;
-        has_no_evidence.then(|| Arc::new(unresponsive(now.since(since))))
+        let since = self.unanswered_since.unwrap_or(now);
+        let busy_until = self.held_until.map_or(pause_end, |until| until.max(pause_end));
+        let has_no_evidence = self.last_response.is_none() && since.min(busy_until) <= arrived;
+        has_no_evidence.then(|| Arc::new(unresponsive(now.since(since.min(arrived)))))
     }
 }

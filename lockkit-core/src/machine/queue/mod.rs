@@ -218,8 +218,10 @@ impl<T: Clone> KeyQueue<T> {
         let options = machine.options();
         let health = &self.waiters.as_ref()?.health;
         let failure = health.failure(now, self.round_trip, options);
-        if failure.is_none() && self.own.room(options.mode) > 0 {
-            return health.lack_of_response(now, machine.history.started);
+        // A try must not overtake a waiter that has yet to send its attempt.
+        let needs_response = !options.is_try() || health.has_unanswered_attempt();
+        if failure.is_none() && needs_response && self.own.room(options.mode) > 0 {
+            return health.lack_of_response(now, machine.history.started, self.slice.pause_end());
         }
         failure
     }
@@ -309,6 +311,9 @@ impl<T: Clone> KeyQueue<T> {
         }
 
         let Some((waiters, mut cx)) = self.waiters(now) else { return };
+        if previous == Role::Holding {
+            waiters.health.on_end_of_hold(now);
+        }
         let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
         waiters.leave(&cx, member.id, role == Role::Holding);
         if let Some(Report::GaveUp { was_dropped }) = report {
