@@ -144,8 +144,16 @@ async fn cancelled_wait_is_one_event(t: Test) {
     let guard = must_acquire(&*a, t.request(&key)).await;
     let mut events = b.core().events();
     for _ in 0..3 {
-        let wait = b.acquire(t.request(&key));
-        assert!(tokio::time::timeout(Duration::from_millis(300), wait).await.is_err());
+        let mut progress = b.core().events();
+        let has_waited = async {
+            // The acquire may first wait for the release of the one before it, which emits no event.
+            while progress.recv().await.is_some_and(|event| kind_name(&event) != "waiting") {}
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        };
+        tokio::select! {
+            result = b.acquire(t.request(&key).timeout(WAIT_LIMIT)) => panic!("the wait ended: {result:?}"),
+            () = has_waited => {}
+        }
     }
     // An acquire that is never polled emits no event.
     drop(b.acquire(t.request(&key)));
