@@ -120,7 +120,8 @@ impl Table {
         let longest_word = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
             let longest = cells.flat_map(|cell| cell.split(' ')).map(str::width).max();
-            u16::try_from(longest.unwrap_or(0)).unwrap_or(u16::MAX)
+            // comfy-table gives even an empty column a width of one.
+            u16::try_from(longest.unwrap_or(0).max(1)).unwrap_or(u16::MAX)
         };
         let longest_words: Vec<_> = (0..columns).map(longest_word).collect();
 
@@ -182,6 +183,13 @@ mod tests {
         let table = Table::new([["KEY", "MODE"], [&long, "shared"], ["report", "exclusive"]]);
         let expected = format!("KEY     MODE\n{long}  shared\nreport  exclusive");
         assert_eq!(table.render(Width::Unlimited), expected);
+    }
+
+    #[test]
+    fn a_table_with_an_empty_column_fits() {
+        let text =
+            Table::new([["订a订aaaaa", "a订a订订a订a", "", "订a订a订"]]).render(Width::Columns(30));
+        assert!(text.lines().all(|line| line.width() <= 30), "{text}");
     }
 
     #[test]
