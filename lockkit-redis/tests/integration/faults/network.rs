@@ -81,14 +81,14 @@ async fn a_connection_closed_while_idle_is_replaced_transparently() {
             stored_value(&proxied.server, KEY).contains(&fence_field)
         })
         .await;
+        let opened = proxied.proxy.total();
         let disconnects = [Disconnect::Finish, Disconnect::Reset];
         match round {
             0..5 => drop(run_command(&proxied.server, &["CLIENT", "KILL", "TYPE", "normal"])),
             _ => drop(proxied.proxy.disconnect(disconnects[round % 2])),
         }
-        // Give the client time to notice the disconnect.
-        proxied.proxy.wait_until_open(0, TEST_TIMEOUT).unwrap();
-        tokio::time::sleep(ms(50)).await;
+        // The holder verifies its claim as soon as it notices the disconnect.
+        eventually(TEST_TIMEOUT, "the client reconnects", || proxied.proxy.total() > opened).await;
         guard.release().await.unwrap_or_else(|e| panic!("{round}: {e}"));
     }
     wait_until_idle(&lock).await;
