@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkit_core::{Error, EventKind, Guard, LockExt, Mode, Request, Stage};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::multi_key::delayed_client;
@@ -195,7 +195,14 @@ async fn hand_over_costs_few_requests(t: Test) {
         add_waiter(&mut waiters);
     }
     sleep(stretched(SETTLE * 4)).await;
+    // Polls grow with the time that the hand-overs take, and not with their number. A Kubernetes client
+    // polls the keys for which it has no watch.
     let before = traffic();
+    let (idle_time, ()) = timed(sleep(SETTLE)).await;
+    let idle_rate = (traffic() - before) as f64 / idle_time.as_secs_f64();
+
+    let before = traffic();
+    let started = Instant::now();
     for guard in &mut guards[..HAND_OVERS] {
         release(guard).await;
         let next = within(WAIT_LIMIT, "a waiter gets the key", waiters.join_next()).await;
@@ -203,7 +210,8 @@ async fn hand_over_costs_few_requests(t: Test) {
         add_waiter(&mut waiters);
         sleep(Duration::from_millis(30)).await;
     }
-    let cost = (traffic() - before) / HAND_OVERS as u64 / per_request;
+    let polls = (idle_rate * started.elapsed().as_secs_f64()) as u64;
+    let cost = (traffic() - before).saturating_sub(polls) / HAND_OVERS as u64 / per_request;
     assert!(cost <= MAX_REQUESTS, "a hand-over cost {cost} requests");
 
     waiters.shutdown().await;

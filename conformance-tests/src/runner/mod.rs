@@ -146,19 +146,27 @@ fn run_suite(all: &[&'static dyn Subject], plan: Plan<'_>, filter: Filter<'_>) -
 /// Runs the chaos tests, and returns whether any failed. They run after the cases, which they would
 /// starve of CPU time.
 fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arguments) -> bool {
-    let mut chaos_tests = Vec::new();
+    let mut with_faults = Vec::new();
+    let mut with_latency = Vec::new();
     for subject in subjects.iter().filter(|subject| subject.has_chaos_test()) {
         let planned = plan.chaos.contains(&subject.name());
-        chaos_tests.push(chaos::trial(*subject, planned, args.include_ignored));
+        with_faults.push(chaos::trial(*subject, planned, args.include_ignored));
         // A subject without a URL template starts servers, in front of which proxies can be placed.
         if subject.has_fixed_addresses() && subject.url().is_empty() {
-            chaos_tests.push(chaos::slow_trial(*subject, planned));
+            with_latency.push(chaos::slow_trial(*subject, planned));
         }
     }
-    chaos_tests.retain(|trial| !args.is_filtered_out(trial));
-    let threads = args.test_threads.unwrap_or(usize::MAX).min(CONCURRENT_CHAOS_TESTS);
-    let args = Arguments { test_threads: Some(threads), ..args.clone() };
-    !chaos_tests.is_empty() && libtest_mimic::run(&args, chaos_tests).has_failed()
+    let fails = |mut trials: Vec<Trial>, max_threads| {
+        trials.retain(|trial| !args.is_filtered_out(trial));
+        let threads = args.test_threads.unwrap_or(usize::MAX).min(max_threads);
+        let args = Arguments { test_threads: Some(threads), ..args.clone() };
+        !trials.is_empty() && libtest_mimic::run(&args, trials).has_failed()
+    };
+    let faults_failed = fails(with_faults, CONCURRENT_CHAOS_TESTS);
+    // The added latency is the most that must cost no lock. Servers that share their CPUs with another
+    // chaos test respond later than that, without any stall of the workers.
+    let latency_failed = fails(with_latency, 1);
+    faults_failed || latency_failed
 }
 
 /// Starts the servers of all backends concurrently. Returns `None` if any backend is unavailable.
