@@ -22,6 +22,7 @@ mod migration;
 mod migration_servers;
 #[cfg(feature = "testing")]
 mod named_locks;
+#[cfg(feature = "testing")]
 mod recipe_failures;
 mod registry;
 #[cfg(all(feature = "redis", feature = "postgres"))]
