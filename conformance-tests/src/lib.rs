@@ -74,7 +74,9 @@
 //!
 //! The quick tier runs the default configuration of each store, Redlock and `simulated`. It leaves out the
 //! `/batched` copies, and the cases tagged `heavy` unless they are also tagged `safety`. `LOCKKIT_SUITE`
-//! selects `quick`, `rest`, `safety` or a store.
+//! selects `quick`, `rest`, `safety` or a store. `rest` is the remainder of the CI tier, but omits the
+//! configurations with TLS or a login, and most pairs of stores in a migration. After a change to those, run
+//! the part `conformance` or the tests of the store.
 //!
 //! A client forms batches only under load. The cases about waiting, cancellation and unknown outcomes
 //! therefore have a `/batched` copy, whose client batches every request that it can. Other tests get such a

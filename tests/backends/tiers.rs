@@ -25,13 +25,26 @@ pub(crate) fn plan() -> Plan<'static> {
 /// The other configurations of the quick tier: the engine, and the quorum algorithm.
 const ALSO_QUICK: [&str; 2] = ["simulated", "redlock"];
 
+/// The configurations that a run of the whole CI tier leaves out, to stay within its time. Each differs
+/// from another one only in how it connects, or in the pair of stores that it migrates between.
+const NOT_IN_REST: [&str; 8] = [
+    "redis-tls",
+    "etcd-tls",
+    "zookeeper-auth",
+    "migration-etcd-postgres",
+    "migration-kubernetes-etcd",
+    "migration-redis-kubernetes",
+    "migration-redis-prefix",
+    "migration-zookeeper-etcd",
+];
+
 const VARIABLE: &str = "LOCKKIT_SUITE";
 
 /// The portion of the suite that one run covers.
 pub(crate) enum Portion {
     All,
     Quick,
-    /// Exactly what `Quick` leaves out.
+    /// What `Quick` leaves out, except [`NOT_IN_REST`].
     Rest,
     /// The safety cases, on every configuration.
     Safety,
@@ -56,8 +69,14 @@ impl Portion {
     }
 
     pub(crate) fn has_subject(&self, subject: &dyn Subject) -> bool {
-        let Self::Store(store) = self else { return true };
-        subject.name().replace("redlock", "redis").split('-').any(|word| word == store)
+        let name = subject.name();
+        match self {
+            Self::All | Self::Quick | Self::Safety => true,
+            Self::Rest => !NOT_IN_REST.contains(&name),
+            Self::Store(store) => {
+                name.replace("redlock", "redis").split('-').any(|word| word == store)
+            }
+        }
     }
 
     pub(crate) fn has_case(&self, subject: &dyn Subject, case: &Case) -> bool {
