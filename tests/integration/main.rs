@@ -31,6 +31,7 @@ mod replacing;
 mod schedule;
 #[cfg(feature = "testing")]
 mod secrets;
+#[cfg(all(feature = "redis", feature = "postgres"))]
 mod several_keys;
 mod stop_margin;
 #[cfg(feature = "testing")]
