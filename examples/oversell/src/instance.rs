@@ -113,8 +113,9 @@ impl Shop {
 
     async fn acquire(&self) -> Result<Option<Guard>> {
         let Some(lock) = &self.lock else { return Ok(None) };
-        let request = Request::new(&self.config.key).ttl(self.config.ttl);
-        let request = request.timeout(Duration::from_secs(30));
+        // Unless the lock is fair, a worker may wait for the whole round. The parent process ends a
+        // round that has stalled.
+        let request = Request::new(&self.config.key).ttl(self.config.ttl).wait_forever();
         Ok(Some(lock.acquire(request).await?))
     }
 

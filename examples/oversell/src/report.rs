@@ -57,14 +57,14 @@ pub(crate) fn error(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Overwrites the progress line.
+/// Overwrites the progress line, if stderr is a terminal.
 pub(crate) fn progress(line: &str) {
-    let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
+    if std::io::stderr().is_terminal() {
+        let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
+    }
 }
 
 /// Erases the progress line.
 pub(crate) fn clear() {
-    if std::io::stderr().is_terminal() {
-        progress("\r");
-    }
+    progress("\r");
 }

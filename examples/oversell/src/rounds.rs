@@ -1,6 +1,5 @@
 //! Runs the four rounds and checks their outcomes.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -19,9 +18,11 @@ const SHORT_TTL: Duration = Duration::from_secs(2);
 /// The TTL in the other rounds, long enough to survive stalls on a busy machine.
 const LONG_TTL: Duration = Duration::from_secs(30);
 
-/// A round's timeout is this duration plus `TIMEOUT_PER_ITEM` for each item in stock.
-const BASE_TIMEOUT: Duration = Duration::from_secs(60);
-const TIMEOUT_PER_ITEM: Duration = Duration::from_millis(50);
+/// A round fails after this long without a sale. Its whole duration depends on the store and the
+/// machine, and has no limit.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How the stock is protected in a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,10 +116,7 @@ impl Setup<'_> {
         let mut sellers = Sellers::default();
         let result = tokio::select! {
             result = self.run(protection, &mut sellers, &inventory) => result,
-            never = progress(protection.name(), self.options.stock, &inventory) => never,
-            () = tokio::time::sleep(BASE_TIMEOUT + TIMEOUT_PER_ITEM * self.options.stock) => {
-                Err("the round timed out".into())
-            }
+            stalled = watch_sales(protection.name(), self.options.stock, &inventory) => stalled,
             // Return an error, so that the sellers are killed and the directory is removed.
             _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
         };
@@ -190,15 +188,18 @@ async fn wait_for_other_sale(inventory: &Inventory) -> Result<bool> {
     Ok(false)
 }
 
-/// Displays progress if stderr is a terminal.
-async fn progress(name: &str, stock: u32, inventory: &Inventory) -> ! {
-    if std::io::stderr().is_terminal() {
-        loop {
-            if let Ok(totals) = inventory.totals().await {
-                report::progress(&format!("{name}: {} of {stock} sold", totals.sold));
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+/// Displays the progress of a round. Returns only with an error, once the sales have stalled.
+async fn watch_sales(name: &str, stock: u32, inventory: &Inventory) -> Result<()> {
+    let mut sold = 0;
+    let mut last_sale = Instant::now();
+    while last_sale.elapsed() < STALL_LIMIT {
+        let totals = inventory.totals().await?;
+        if totals.sold > sold {
+            sold = totals.sold;
+            last_sale = Instant::now();
         }
+        report::progress(&format!("{name}: {sold} of {stock} sold"));
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
-    std::future::pending().await
+    Err(format!("round `{name}` sold nothing for {} s", STALL_LIMIT.as_secs()).into())
 }
