@@ -10,7 +10,7 @@ static STORES: LazyLock<Vec<&str>> = LazyLock::new(|| {
     rows.filter(|row| !row.starts_with('#')).filter_map(|row| row.split('\t').next()).collect()
 });
 
-/// What the CI tier runs, in addition to the safety cases on every configuration.
+/// What the CI tier runs, in addition to the safety cases on every configuration of its [`Portion`].
 pub(crate) fn plan() -> Plan<'static> {
     // No default configuration has stored re-entrancy, so `redis-hash` runs its cases.
     static STORE_CASES: LazyLock<Vec<&str>> =

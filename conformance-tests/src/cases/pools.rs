@@ -195,11 +195,14 @@ async fn hand_over_costs_few_requests(t: Test) {
         add_waiter(&mut waiters);
     }
     sleep(stretched(SETTLE * 4)).await;
-    // Polls grow with the time that the hand-overs take, and not with their number. A Kubernetes client
-    // polls the keys for which it has no watch.
-    let before = traffic();
-    let (idle_time, ()) = timed(sleep(SETTLE)).await;
-    let idle_rate = (traffic() - before) as f64 / idle_time.as_secs_f64();
+    // A Kubernetes client polls the keys for which it has no watch. Those requests grow with the time
+    // that the hand-overs take, and not with their number.
+    let mut idle_rate = 0.0;
+    if t.capabilities().name == "k8s" {
+        let before = traffic();
+        let (idle_time, ()) = timed(sleep(SETTLE)).await;
+        idle_rate = (traffic() - before) as f64 / idle_time.as_secs_f64();
+    }
 
     let before = traffic();
     let started = Instant::now();

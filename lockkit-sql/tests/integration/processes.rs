@@ -14,7 +14,10 @@ use lockkit_sql::SqliteLock;
 const ROLE: &str = "LOCKKIT_TEST_ROLE";
 const PATH: &str = "LOCKKIT_TEST_PATH";
 
-/// How often each contending process gets the key at least, however slow the machine is.
+/// How long the processes contend for the key.
+const CONTENTION: Duration = Duration::from_secs(3);
+
+/// A process continues after [`CONTENTION`] until it has had the key this often.
 const MIN_GRANTS: usize = 13;
 
 fn start(role: &str, path: &Path) -> Child {
@@ -54,7 +57,7 @@ async fn child() {
         "loop" => {
             let start = Instant::now();
             let mut grants = 0;
-            while start.elapsed() < Duration::from_secs(3) || grants < MIN_GRANTS {
+            while start.elapsed() < CONTENTION || grants < MIN_GRANTS {
                 run_critical_section(&lock, &path).await;
                 grants += 1;
             }
@@ -115,7 +118,10 @@ fn twenty_processes_create_one_file_at_once() {
 #[test]
 fn eight_processes_contend_without_an_error() {
     let file = TempDb::new();
+    let start = Instant::now();
     let fences = run_all("loop", 8, &file.path);
+    let took = start.elapsed();
+    assert!(is_on_time(took, CONTENTION + Duration::from_secs(1)), "{took:?}");
     assert!(fences.len() > 100, "{}", fences.len());
     assert!(fences.is_sorted_by(|a, b| a < b));
     println!("{} grants", fences.len());
