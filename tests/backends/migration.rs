@@ -22,18 +22,25 @@ pub(crate) struct Migrating {
     name: &'static str,
     /// The names of the old and the new configuration.
     stores: [&'static str; 2],
+    /// Further parameters of the new store's URL, each followed by `&`.
+    parameters: &'static str,
     cut_over: bool,
     has_chaos_test: bool,
 }
 
 const fn pair(name: &'static str, old: &'static str, new: &'static str) -> Migrating {
-    Migrating { name, stores: [old, new], cut_over: false, has_chaos_test: false }
+    Migrating { name, stores: [old, new], parameters: "", cut_over: false, has_chaos_test: false }
 }
 
 static ALL: [Migrating; 8] = [
     Migrating { cut_over: true, ..pair("migration-memory", "memory-fair", "memory") },
     pair("migration-redis-etcd", "redis", "etcd"),
-    Migrating { cut_over: true, ..pair("migration-etcd-postgres", "etcd", "postgres") },
+    // `docs/guide/migrating.md` says to double the pool.
+    Migrating {
+        cut_over: true,
+        parameters: "pool=16&",
+        ..pair("migration-etcd-postgres", "etcd", "postgres")
+    },
     Migrating { cut_over: true, ..pair("migration-zookeeper-etcd", "zookeeper", "etcd") },
     Migrating { cut_over: true, ..pair("migration-redis-kubernetes", "redis", "kubernetes") },
     Migrating { cut_over: true, ..pair("migration-kubernetes-etcd", "kubernetes", "etcd") },
@@ -85,7 +92,8 @@ impl Subject for Migrating {
         let old =
             escapes.iter().fold(started[0].url().to_owned(), |url, (c, to)| url.replace(*c, to));
         let new = started[1].url();
-        let url = format!("{new}{}old={old}", if new.contains('?') { '&' } else { '?' });
+        let separator = if new.contains('?') { '&' } else { '?' };
+        let url = format!("{new}{separator}{}old={old}", self.parameters);
         Ok(Some(Started::new(url, started)))
     }
 
