@@ -40,8 +40,11 @@ const LIGHT_LOAD: u32 = 8;
 /// A client with fewer other requests in flight is idle. A light load counts as idle only while the
 /// latency is steady, or many clients would each take their growing common queue for distance.
 const IDLE_LOAD: u32 = 2;
-/// The smallest window and its probes must count as idle, or a longer round trip would never be measured.
-const IDLE_LOAD_OF_SMALLEST_WINDOW: u32 = 16;
+/// A small window and its probes must count as idle, or a longer round trip would never be measured.
+const IDLE_LOAD_OF_SMALL_WINDOW: u32 = 16;
+
+/// The probes count as served, so responses that are only a little late keep a window near this size.
+const SMALL_WINDOW: u32 = 6;
 
 /// How long an overload stays critical after a request has last waited in the store.
 const CRITICAL_PERIOD: Duration = Duration::from_secs(10);
@@ -178,7 +181,7 @@ impl Window {
             Load::Suspected { rate } => sample.is_unexplained_at(rate),
             Load::Overloaded => false,
         };
-        self.store.record(now, sample, self.idle_load(now, sample), needs);
+        self.store.record(now, sample, self.idle_load(now, sample, needs), needs);
         if is_more_distant {
             self.store.distance = sample.latency;
             self.load = Load::Normal;
@@ -189,13 +192,15 @@ impl Window {
     }
 
     /// With fewer other requests than this in flight, the latency of `sample` counts as the distance.
-    fn idle_load(&self, now: BootInstant, sample: Sample) -> u32 {
+    fn idle_load(&self, now: BootInstant, sample: Sample, needs: &Needs) -> u32 {
         if !self.is_limited(now) {
             let is_steady = sample.latency <= sample.previous_latency;
             return if is_steady { LIGHT_LOAD } else { IDLE_LOAD };
         }
-        let is_smallest = self.size < self.min_while_limited(now).into();
-        if is_smallest { IDLE_LOAD_OF_SMALLEST_WINDOW } else { IDLE_LOAD }
+        // Once the target is high, measuring the queues of other clients would only end a critical overload.
+        let has_low_target = self.normal_latency(needs) < max_critical_target(needs);
+        let small = if has_low_target { SMALL_WINDOW } else { self.min_while_limited(now) };
+        if self.size < small.into() { IDLE_LOAD_OF_SMALL_WINDOW } else { IDLE_LOAD }
     }
 
     /// Rule 1.
@@ -234,9 +239,7 @@ impl Window {
         // keep raising each other's targets.
         let mut target = self.normal_latency(needs).min(needs.timeout);
         if self.is_critical(now) {
-            target = target
-                .min(CRITICAL_TARGET.of(needs.average_timeout))
-                .min(ENDANGERS_LEASE.of(needs.max_latency));
+            target = target.min(max_critical_target(needs));
         }
         if sample.is_answered && sample.latency <= target {
             self.load = Load::Overloaded;
@@ -288,6 +291,10 @@ impl Window {
     fn is_critical(&self, now: BootInstant) -> bool {
         now < self.critical_until
     }
+}
+
+fn max_critical_target(needs: &Needs) -> Duration {
+    CRITICAL_TARGET.of(needs.average_timeout).min(ENDANGERS_LEASE.of(needs.max_latency))
 }
 
 fn is_out_of_time(sample: Sample, needs: &Needs) -> bool {

@@ -176,6 +176,25 @@ fn a_stall_of_a_distant_store_does_not_shrink_the_window_for_long() {
     }
 }
 
+/// A nearby host has set the distance, so the round trip to the other one looks like a queue. The stall
+/// starts an overload, whose target is a little below that round trip.
+#[test]
+fn a_round_trip_just_above_the_target_is_measured_after_a_stall() {
+    for round_trip in [540, 560, 600, 650, 800, 1500].map(MS) {
+        for seed in SEEDS {
+            let hosts = vec![Host::new(MS(1), 1_000_000), Host::new(round_trip, 1_000_000)];
+            let mut world = World::new(seed, 1, hosts);
+            world.timeout = TTL;
+            world.hosts[1].busy_until = START + SECOND * 7;
+            world.load(Priority::Acquire, 0, 1, 0..0);
+            world.load(Priority::Acquire, 1, 20 * 40, 1..41);
+            world.load(Priority::Acquire, 1, 20 * 20, 42..62);
+            world.run_until(100);
+            world.assert_served(Priority::Acquire, 42..62, 20 * 20, round_trip * 3 / 2);
+        }
+    }
+}
+
 #[test]
 fn a_light_load_shows_the_distance_before_a_heavy_one_begins() {
     for seed in SEEDS {
