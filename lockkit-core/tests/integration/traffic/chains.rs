@@ -34,6 +34,17 @@ async fn an_oversubscribed_key_is_held_most_of_the_time() {
     }
 }
 
+/// The oldest waiters always give up before their attempt could end.
+#[tokio::test(start_paused = true)]
+async fn chains_continue_with_a_timeout_of_three_round_trips() {
+    let kind = Kind::UnorderedWithChains;
+    for (instances, rate, share) in [(1, 150.0, 0.2), (1, 600.0, 0.6), (3, 600.0, 0.4)] {
+        let sale = Sale { kind, rate, ..Sale::new(instances, 60) };
+        let outcome = sale.run().await;
+        assert!(outcome.rate >= LIMIT * share, "{sale:?}: {outcome:?}");
+    }
+}
+
 /// A place then waits for longer than its link is valid.
 #[tokio::test(start_paused = true)]
 async fn chains_continue_with_a_short_ttl() {

@@ -9,6 +9,7 @@
 //!   the client's [time slice](crate::machine::queue::time_slice).
 //! - **Waiters keep their order.** Each sends its attempt after the one before it. If it still reaches the
 //!   store first, its grant is *declined*: the claim is withdrawn, and no chain forms for a while.
+//! - **A waiter that is about to give up gets no turn in it.** It would be first, and strand the others.
 //! - **A follower either starts or is withdrawn**, because it keeps other clients out. All are withdrawn if
 //!   the holder does not end cleanly, or takes much longer than expected, or none of them is next.
 
@@ -63,6 +64,14 @@ impl<T: Clone> Waiters<T> {
     pub(super) fn joins_chain(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> bool {
         let has_company = self.turns.len() > 1 || (cx.own.has_whole_key() && cx.chain_room() > 0);
         !self.is_fifo && waiter.can_follow && waiter.has_turn() && has_company
+    }
+
+    /// Whether `waiter` is likely to give up during its attempt, while another one with a turn is not.
+    pub(super) fn would_break_chain(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> bool {
+        let will_stay = |waiter| self.overload.will_stay(cx.now, waiter, cx.attempt_time());
+        waiter.can_follow
+            && !will_stay(waiter)
+            && self.with_turns().any(|(_, other)| will_stay(other))
     }
 
     /// The first waiter with a turn that has not sent an attempt to join the chain.

@@ -21,7 +21,7 @@ use crate::types::{BootInstant, Mode};
 
 impl<T> Context<'_, T> {
     /// How long it takes until an attempt that is due now has its response.
-    fn attempt_time(&self) -> Duration {
+    pub(super) fn attempt_time(&self) -> Duration {
         self.slice.pause_end().since(self.now) + self.round_trip + TICK
     }
 }
@@ -156,7 +156,7 @@ impl<T: Clone> Waiters<T> {
         let (id, next) = self.next_waiter(cx)?;
         let fits =
             last.is_none_or(|last| last.mode == next.mode && last.can_follow == next.can_follow);
-        fits.then_some((id, next.can_follow))
+        (fits && !self.would_break_chain(cx, next)).then_some((id, next.can_follow))
     }
 
     /// The queued waiter that gets the next turn.
