@@ -199,7 +199,9 @@ impl Window {
         }
         // Once the target is high, measuring the queues of other clients would only end a critical overload.
         let has_low_target = self.normal_latency(needs) < max_critical_target(needs);
-        let small = if has_low_target { SMALL_WINDOW } else { self.min_while_limited(now) };
+        // Testing a suspicion makes the window small while the client's own queue is still there.
+        let may_be_stuck = has_low_target && matches!(self.load, Load::Overloaded);
+        let small = if may_be_stuck { SMALL_WINDOW } else { self.min_while_limited(now) };
         if self.size < small.into() { IDLE_LOAD_OF_SMALL_WINDOW } else { IDLE_LOAD }
     }
 

@@ -263,6 +263,23 @@ fn a_slight_overload_delays_renewals_and_releases_only_briefly() {
     }
 }
 
+/// The overload begins with a suspicion, whose small window must not make the queue count as distance.
+#[test]
+fn one_client_keeps_the_queue_of_a_small_store_short() {
+    let mut renewals = Vec::new();
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(5), 30 * 2)]);
+        world.acquire_trips = Some(1);
+        world.load(Priority::Acquire, 0, 15 * 5, 0..5);
+        world.load(Priority::Acquire, 0, 90 * 75, 5..80);
+        world.load(Priority::Renewal, 0, 50, 25..75);
+        world.run_until(100);
+        renewals.extend(world.latencies(Priority::Renewal, 25..75));
+    }
+    let mean = renewals.iter().sum::<Duration>().div_f64(renewals.len() as f64);
+    assert!(mean < MS(700), "renewals took {mean:?} on average");
+}
+
 #[test]
 fn many_clients_use_the_capacity_of_a_small_store() {
     for (clients, trips, counts) in [(10, 1, false), (30, 1, false), (30, 3, false), (30, 3, true)]
