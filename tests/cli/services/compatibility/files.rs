@@ -111,7 +111,8 @@ fn check_baseline(release: Version) {
     fixture.expect(0, release, &format!("{compare} --json old.json sqlite:locks.db"));
     // Only the format is under test, not the speed.
     let args = format!("{compare} --baseline old.json --max-regression 1000000% sqlite:locks.db");
-    let report = fixture.expect(0, Current, &args);
+    fixture.expect(0, Current, &format!("{args} --markdown new.md"));
+    let report = fixture.sandbox.read("new.md");
     assert!(report.contains("Against the baseline"), "{report}");
 }
 
