@@ -15,6 +15,10 @@ use super::{killed, stopped};
 /// grace period of the new one ends.
 const LONG_DISAGREEMENT: Duration = Duration::from_secs(1);
 
+/// The time within which an active client follows a failover. Until it does, the old primary grants it
+/// claims that the new one lacks.
+const FOLLOW_TIME: Duration = Duration::from_secs(1);
+
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -65,7 +69,10 @@ pub(crate) fn sentinels<'a>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
     let failover = Fault::new("failover", move |scene| {
         scene.split_brain(|scene| {
             let mut disagreement = Duration::ZERO;
-            scene.lose_claims(|scene| disagreement = replace_running_primary(group, scene));
+            scene.lose_claims(|scene| {
+                disagreement = replace_running_primary(group, scene);
+                std::thread::sleep(FOLLOW_TIME);
+            });
             settle(scene);
             disagreement >= LONG_DISAGREEMENT
         });
